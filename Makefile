@@ -11,6 +11,7 @@ KONTIKI_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/kontiki
 export KONTIKI_CACHE
 export CARGO_TARGET_DIR ?= $(KONTIKI_CACHE)/target
 export ROCKSDB_VERSION := $(shell sed -n '/^name = "librocksdb-sys"/{n;s/version = "\(.*\)"/\1/p}' Cargo.lock 2>/dev/null)
+export PATH := $(KONTIKI_CACHE)/nodejs/bin:$(PATH)
 ROCKSDB_BUILD := dev
 export ROCKSDB_LIB_DIR = $(KONTIKI_CACHE)/rocksdb-$(ROCKSDB_VERSION)-$(ROCKSDB_BUILD)
 export ROCKSDB_STATIC := 1
@@ -186,6 +187,7 @@ setup-build: setup-ui
 	@tests/scripts/rocksdb $(ROCKSDB_BUILD)
 
 setup-ui: setup-cargo
+	@tests/scripts/nodejs
 	@[ $(UI)/node_modules/.package-lock.json -nt $(UI)/package-lock.json ] || npm --prefix $(UI) ci --prefer-offline --silent
 
 setup-test: setup-build

@@ -329,7 +329,7 @@ mod tests {
             crate::command::run(shell.args(["-c", &script]).current_dir(&dir)).expect("compiled");
             let program = std::fs::read(dir.path().join("p")).expect("readable");
             let checked = check_portable(&program, architecture);
-            checked.err().map(|e| e.to_string()).unwrap_or_default()
+            checked.err().map_or_default(|e| e.to_string())
         };
         let own = Architecture::CURRENT;
         assert_eq!(refusal("-nostartfiles", own), "");

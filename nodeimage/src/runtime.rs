@@ -14,7 +14,7 @@ use crate::recipe::{self, SECCOMP_PACKAGE};
 use crate::{FileTree, deb};
 
 /// Any Go from 1.21 downloads this one, so that builds are reproducible.
-const GO_TOOLCHAIN: &str = "go1.26.8";
+const GO_TOOLCHAIN: &str = "go1.27.5";
 
 /// Programs of a package of [`recipe::RUNTIME`].
 struct Source {

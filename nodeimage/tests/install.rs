@@ -23,7 +23,7 @@ fn install(release: &Path, prefix: &Path, change: &str) -> Result<String> {
     let mut shell = Command::new("sh");
     shell.arg(release.join("install.sh")).arg(copy.path());
     let installed = command::run(shell.env("PREFIX", prefix));
-    Ok(installed.err().map(|e| e.to_string()).unwrap_or_default())
+    Ok(installed.err().map_or_default(|e| e.to_string()))
 }
 
 #[test]

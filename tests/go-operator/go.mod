@@ -1,8 +1,8 @@
 module kontiki.dev/go-operator
 
-go 1.26.0
+go 1.27.0
 
 require (
-	k8s.io/apimachinery v0.37.4
-	k8s.io/client-go v0.37.4
+	k8s.io/apimachinery v0.38.0
+	k8s.io/client-go v0.38.0
 )

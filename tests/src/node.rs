@@ -305,7 +305,6 @@ fn spawn(program: &Path, role: Role, launch: &Launch, dir: &Path) -> Result<Chil
 fn cgroup_root(dir: &Path) -> [String; 2] {
     let name = dir
         .file_name()
-        .map(|n| n.to_string_lossy().to_lowercase())
-        .unwrap_or_default();
+        .map_or_default(|n| n.to_string_lossy().to_lowercase());
     ["--kubelet-cgroup-root".to_owned(), format!("/{name}")]
 }

@@ -236,7 +236,7 @@ impl PeerAddresses {
     /// The address; empty if none was set.
     pub(crate) fn get(&self, id: u64) -> String {
         let current = |a: &PeerAddress| a.announced.as_ref().unwrap_or(&a.listed).clone();
-        self.0.read().get(&id).map(current).unwrap_or_default()
+        self.0.read().get(&id).map_or_default(current)
     }
 }
 

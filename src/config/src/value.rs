@@ -300,7 +300,7 @@ impl<T: SettingValue> SettingValue for Option<T> {
     }
 
     fn write(&self) -> Value {
-        self.as_ref().map(T::write).unwrap_or_default()
+        self.as_ref().map_or_default(T::write)
     }
 
     fn schema() -> Value {

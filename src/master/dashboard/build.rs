@@ -25,8 +25,7 @@ fn run(dir: &Path, program: &str, arguments: &[&str]) -> Result<(), String> {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("{program} has failed ({status})")),
         Err(e) => Err(format!(
-            "cannot run {program}: {e}. Install Node.js 18 or newer with npm; on Debian: \
-             apt-get install nodejs npm"
+            "cannot run {program}: {e}. Install Node.js 26 or newer with npm; see https://nodejs.org"
         )),
     }
 }

@@ -248,7 +248,7 @@ async fn write_continuously(
     let path = format!("{CONFIG_MAPS}/{name}");
     let mut connection = None;
     let mut exists = false;
-    for round in 0_u64.. {
+    for round in 0..u64::MAX {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
             "data": {"round": round.to_string(), "payload": "x".repeat(load::VALUE_BYTES)}});
         let (method, path) = if exists {

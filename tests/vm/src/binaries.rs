@@ -14,14 +14,13 @@ use anyhow::{Context, Result, bail};
 /// # Errors
 /// The binary does not exist, or is older than its sources.
 pub fn find_test_binary(source: &str) -> Result<PathBuf> {
-    let current = std::env::current_exe()?;
-    let deps_dir = current.parent().context("a test binary has a directory")?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     let root = root.context("this crate is two levels below the workspace")?;
     let hint = "build it with `cargo nextest run --workspace --no-run`";
     let mut newest: Option<(SystemTime, PathBuf, Vec<PathBuf>)> = None;
-    for entry in fs::read_dir(deps_dir)? {
-        let dep_info = entry?.path();
+    let packages = entries(&profile_dir()?.join("build"));
+    let units = packages.flat_map(|package| entries(&package));
+    for dep_info in units.flat_map(|unit| entries(&unit.join("out"))) {
         if dep_info.extension().is_none_or(|e| e != "d") {
             continue;
         }
@@ -58,10 +57,7 @@ pub fn find_workspace_program(name: &str) -> Result<PathBuf> {
         return Ok(Path::new(&kontiki).with_file_name(name));
     }
     let hint = "build it with `make build-programs`";
-    let current = std::env::current_exe()?;
-    // Test binaries are one directory below programs.
-    let profile = current.ancestors().nth(2);
-    let program = profile.context("a test binary has a directory")?.join(name);
+    let program = profile_dir()?.join(name);
     let modified_at = fs::metadata(&program).and_then(|m| m.modified());
     let modified_at =
         modified_at.with_context(|| format!("there is no {}; {hint}", program.display()))?;
@@ -75,6 +71,19 @@ pub fn find_workspace_program(name: &str) -> Result<PathBuf> {
     check_up_to_date(modified_at, &sources)
         .with_context(|| format!("{} is out of date; {hint}", program.display()))?;
     Ok(program)
+}
+
+/// The directory with the programs. Cargo puts a test binary into `build/PACKAGE/HASH/out` below.
+fn profile_dir() -> Result<PathBuf> {
+    let current = std::env::current_exe()?;
+    let dir = current.ancestors().nth(5).map(Path::to_owned);
+    dir.context("the test binary is not in cargo's target directory")
+}
+
+/// The entries of a directory; none if it is missing.
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
 }
 
 /// Checks that no source is newer than the binary.
@@ -104,7 +113,7 @@ mod tests {
 
     #[test]
     fn sources_are_parsed_from_the_first_line() {
-        let list = "/t/deps/netns-1: src/a/main.rs src/a/b.rs\n\n/t/deps/netns-1.d: src/c.rs\n\nsrc/a/main.rs:\n";
+        let list = "/t/out/netns-1: src/a/main.rs src/a/b.rs\n\n/t/out/netns-1.d: src/c.rs\n\nsrc/a/main.rs:\n";
         assert_eq!(sources(list), ["src/a/main.rs", "src/a/b.rs"]);
         assert!(sources("").is_empty());
     }

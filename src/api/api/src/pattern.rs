@@ -388,7 +388,7 @@ impl<'a> PatternTranslation<'a> {
                     self.rest = rest;
                     name.to_owned()
                 } else {
-                    self.next_char().map(String::from).unwrap_or_default()
+                    self.next_char().map_or_default(String::from)
                 };
                 let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
                 if name.is_empty() || !name.chars().all(valid) {

@@ -71,7 +71,7 @@ pub fn parse(annotation: &str) -> BTreeSet<u16> {
 /// The ports in an object's `annotation`, which is one of this module's; empty if it is not set.
 pub fn in_annotation(metadata: &ObjectMeta, annotation: &str) -> BTreeSet<u16> {
     let value = metadata.annotations.get(annotation);
-    value.map(|value| parse(value)).unwrap_or_default()
+    value.map_or_default(|value| parse(value))
 }
 
 /// The value of one of this module's annotations.

@@ -217,7 +217,7 @@ impl Status {
             causes: details
                 .get("causes")
                 .and_then(Value::as_array)
-                .map(|a| {
+                .map_or_default(|a| {
                     a.iter()
                         .map(|c| Cause {
                             reason: text(c, "reason"),
@@ -225,8 +225,7 @@ impl Status {
                             field: text(c, "field"),
                         })
                         .collect()
-                })
-                .unwrap_or_default(),
+                }),
             retry_after_seconds: details
                 .get("retryAfterSeconds")
                 .and_then(Value::as_u64)

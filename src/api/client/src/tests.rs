@@ -89,7 +89,7 @@ async fn serve_with_handler(
             .certificates
             .first()
             .and_then(|c| kontiki_pki::CertificateSubject::from_certificate(c).ok());
-        let (user, answer) = (subject.map(|s| s.user).unwrap_or_default(), answer.clone());
+        let (user, answer) = (subject.map_or_default(|s| s.user), answer.clone());
         move |request: HttpRequest| std::future::ready(Ok(answer(&request, &user)))
     }));
     address

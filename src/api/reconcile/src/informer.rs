@@ -402,7 +402,7 @@ impl<V: View> Informer<V> {
 
     fn reindex(&self, key: &(String, String), old: Option<&V>, new: Option<&V>) {
         for (values, keys) in self.0.indexes.write().values_mut() {
-            let [old, new] = [old, new].map(|v| v.map(&*values).unwrap_or_default());
+            let [old, new] = [old, new].map(|v| v.map_or_default(&*values));
             // Most updates change only the status.
             if old == new {
                 continue;

@@ -53,10 +53,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, SchemaFact>) -> String {
             continue;
         }
         lines.insert(message.clone(), None);
-        let rows = messages
-            .get(&message)
-            .map(Vec::as_slice)
-            .unwrap_or_default();
+        let rows = messages.get(&message).map_or_default(Vec::as_slice);
         pending.extend(
             rows.iter()
                 .filter_map(|r| resolve_message(&message, &r.ty, &messages)),
@@ -74,7 +71,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, SchemaFact>) -> String {
             .get(&definition_of(message))
             .map(|d| &d.properties)
             .filter(|p| !p.is_empty());
-        for row in messages.get(message).map(Vec::as_slice).unwrap_or_default() {
+        for row in messages.get(message).map_or_default(Vec::as_slice) {
             let property = properties.and_then(|p| {
                 p.keys()
                     .find(|k| normalized_name(k) == normalized_name(&row.field))

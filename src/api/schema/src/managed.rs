@@ -250,10 +250,7 @@ fn managers_before_write(
     subresource: &str,
     touched: &[&FieldSet],
 ) -> Vec<Manager> {
-    let stored = live
-        .and_then(Value::as_array)
-        .map(Vec::as_slice)
-        .unwrap_or_default();
+    let stored = live.and_then(Value::as_array).map_or_default(Vec::as_slice);
     let live = || managers::decode_for_write(stored, touched).unwrap_or_default();
     match requested {
         // Managed fields cannot be changed through a subresource.
@@ -309,7 +306,7 @@ pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
         }
         _ => a == b,
     };
-    let live_list = live.as_array().map(Vec::as_slice).unwrap_or_default();
+    let live_list = live.as_array().map_or_default(Vec::as_slice);
     if list.len() != live_list.len()
         || !list
             .iter()
@@ -440,7 +437,7 @@ pub async fn apply_across_versions(
     };
     if written.changed.is_empty() && written.removed.is_empty() && is_live_but_for_nulls() {
         // The object is unchanged except possibly for its ownership, so the time is kept.
-        applier.time = previous.map(|b| b.time.clone()).unwrap_or_default();
+        applier.time = previous.map_or_default(|b| b.time.clone());
     }
     others.push(applier);
     managers::encode(&mut object, others);

@@ -364,7 +364,7 @@ mod tests {
                 "lifetime of the cluster",
             ),
         ] {
-            let found = change(spec.clone()).err().map(|e| e.0).unwrap_or_default();
+            let found = change(spec.clone()).err().map_or_default(|e| e.0);
             assert!(
                 found.contains(refusal) && found.is_empty() == refusal.is_empty(),
                 "{spec}: {found}"

@@ -318,7 +318,7 @@ mod tests {
         let running = release("0.9.0", "0.1.0");
         let refusal = |new: ReleaseManifest, allows_downgrade| {
             let checked = new.check_upgrade(&running, allows_downgrade);
-            checked.err().map(|e| e.to_string()).unwrap_or_default()
+            checked.err().map_or_default(|e| e.to_string())
         };
         assert_eq!(refusal(release("0.10.0", "0.9.0"), false), "");
         assert_eq!(refusal(running.clone(), false), "");

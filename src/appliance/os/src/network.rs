@@ -111,7 +111,7 @@ impl NetworkManager {
             }
         }
         resolv_conf::keep_updated(config.clone(), status.subscribe(), tasks);
-        let first_mac = present.first().map(|(_, mac)| *mac).unwrap_or_default();
+        let first_mac = present.first().map_or_default(|(_, mac)| *mac);
         Ok(NetworkManager { status, first_mac })
     }
 

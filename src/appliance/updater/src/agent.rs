@@ -459,8 +459,7 @@ impl Agent {
             let status = self
                 .machine
                 .get("", name)
-                .map(|m| m.status.clone())
-                .unwrap_or_default();
+                .map_or_default(|m| m.status.clone());
             let stored = [TRIAL, PREVIOUS, ACTIVE].map(|file| state.dirs.read::<Applied>(file));
             let stored = Vec::from_iter(stored.into_iter().flatten().map(|a| a.assignment.version));
             let running = state.running();

@@ -51,8 +51,7 @@ impl FileUpload {
     pub(crate) async fn at_path(path: &Path) -> Result<FileUpload, Error> {
         let name = path
             .file_name()
-            .map(|n| n.to_string_lossy().into_owned())
-            .unwrap_or_default();
+            .map_or_default(|n| n.to_string_lossy().into_owned());
         let staged = path.with_file_name(format!(
             ".{name}.{:08x}{PARTIAL_SUFFIX}",
             rand::random::<u32>()

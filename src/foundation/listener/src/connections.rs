@@ -177,9 +177,7 @@ impl ServedConnections {
             handshake_places: sibling.map_or_else(new_places, |c| c.handshake_places.clone()),
             close_token: server.child_token(),
             unsent: UnsentBytes::new(
-                sibling
-                    .map(|c| c.unsent.of_address.clone())
-                    .unwrap_or_default(),
+                sibling.map_or_default(|c| c.unsent.of_address.clone()),
                 self.users.clone(),
             ),
             unflushed_heads: Mutex::default(),
@@ -509,7 +507,7 @@ impl<B: Body + Unpin> Body for TrackedBody<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.as_ref().map(B::size_hint).unwrap_or_default()
+        self.body.as_ref().map_or_default(B::size_hint)
     }
 }
 

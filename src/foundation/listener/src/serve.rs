@@ -336,7 +336,7 @@ impl HttpListener {
                     response.filter(|r| !open_request.refuses_response(memory_of(r), is_read));
                 let bytes = response.as_ref().map_or(0, memory_of);
                 let mut response = response.map_or_else(too_many_requests, |response| {
-                    response.map(|body| Some(body).filter(|_| !omits_body))
+                    response.map(|body| (!omits_body).then_some(body))
                 });
                 if let Some(unread) = unread {
                     unread.finish(&mut response).await;

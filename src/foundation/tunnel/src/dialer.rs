@@ -130,7 +130,7 @@ impl Dialer {
         }
         let status = response.status();
         let reason = Limited::new(response.into_body(), REASON_BYTES_MAX).collect();
-        let reason = reason.await.map(Collected::to_bytes).unwrap_or_default();
+        let reason = reason.await.map_or_default(Collected::to_bytes);
         let reason = String::from_utf8_lossy(&reason).into_owned();
         Err(match status {
             PORT_CLOSED => DialError::PortClosed(reason),

@@ -142,7 +142,7 @@ impl HealthMonitor {
             }
             let name = machine.name.clone();
             let ring = network_mode(machine).and_then(|mode| rings.get(mode));
-            let peers = ring.map(|ring| peers_of(&name, ring)).unwrap_or_default();
+            let peers = ring.map_or_default(|ring| peers_of(&name, ring));
             let pods = self.targets.on_nodes(&peers);
             let pinged = [peers, Vec::from_iter(pods.iter().map(String::as_str))].concat();
             let path = format!("/diagnostics/{}", HealthReport::part(&pinged));

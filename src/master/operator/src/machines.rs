@@ -253,7 +253,7 @@ impl KnownMachine {
                 .filter(|_| !self.has_outdated_report())
                 .cloned(),
             assigned: object.and_then(|m| m.status.assigned.clone()),
-            own_options: object.map(|m| m.spec.options.clone()).unwrap_or_default(),
+            own_options: object.map_or_default(|m| m.spec.options.clone()),
             retry: object
                 .and_then(|m| m.metadata.annotations.get(RETRY_ANNOTATION).cloned())
                 .unwrap_or_default(),

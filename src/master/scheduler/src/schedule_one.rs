@@ -168,7 +168,7 @@ impl SchedulingLoop {
                 // Pods that wait for their volumes or devices must not block the binding of other
                 // pods.
                 let may_wait = !pod.spec.pvcs.is_empty() || pod.may_have_devices();
-                let _permit = Some(permit).filter(|_| !may_wait);
+                let _permit = (!may_wait).then_some(permit);
                 match scheduled {
                     Ok(node) => this.bind(&pod, &node, started, history).await,
                     Err(failure) => {

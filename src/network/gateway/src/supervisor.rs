@@ -193,10 +193,7 @@ impl Supervisor {
     fn new(options: GatewayProxyOptions) -> Supervisor {
         let predecessor = pid_file(&options.run_dir).running_process();
         Supervisor {
-            inherited_sockets: predecessor
-                .as_ref()
-                .map(duplicate_listeners)
-                .unwrap_or_default(),
+            inherited_sockets: predecessor.as_ref().map_or_default(duplicate_listeners),
             predecessor,
             options,
             config: GatewayConfig::default(),

@@ -166,9 +166,7 @@ async fn echo(
         text += &format!("{name}: {}\n", value.to_str().unwrap_or("?"));
     }
     let body = request.into_body().collect().await;
-    let body = body
-        .map(http_body_util::Collected::to_bytes)
-        .unwrap_or_default();
+    let body = body.map_or_default(http_body_util::Collected::to_bytes);
     text += &format!("\n{}", String::from_utf8_lossy(&body));
     Ok(Response::new(text.into()))
 }

@@ -309,10 +309,7 @@ pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Attachment> {
         let mut cached = read_json(by_owner.get(owner)?)?;
         let attachment = Attachment::deserialize(&cached).ok()?;
         Some(Attachment {
-            whole_result: cached
-                .get_mut("result")
-                .map(Value::take)
-                .unwrap_or_default(),
+            whole_result: cached.get_mut("result").map_or_default(Value::take),
             ..attachment
         })
     };

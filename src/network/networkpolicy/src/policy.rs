@@ -188,9 +188,7 @@ fn ip_block_ranges(family: IpFamily, ip_block: &IpBlock) -> Ranges {
     };
     let except: Option<Ranges> = ip_block.except.iter().map(numbers).collect();
     let cidr: Ranges = numbers(&ip_block.cidr).into_iter().collect();
-    except
-        .map(|except| cidr.without(&except))
-        .unwrap_or_default()
+    except.map_or_default(|except| cidr.without(&except))
 }
 
 #[derive(Clone, Debug)]

@@ -173,8 +173,7 @@ impl Proxier {
             {
                 let planned: ServicePlan = sized
                     .as_ref()
-                    .map(|(s, sized)| plan::plan_service(s, &sized.slices, topology))
-                    .unwrap_or_default();
+                    .map_or_default(|(s, sized)| plan::plan_service(s, &sized.slices, topology));
                 health_checks.extend(planned.health_check);
                 family_state
                     .load_balancer_ips

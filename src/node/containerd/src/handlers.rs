@@ -197,9 +197,7 @@ pub(crate) fn toml(name: &str, binary: Option<&Path>) -> String {
             toml_string(&kind)
         );
     }
-    let binary = path
-        .map(|path| format!("\nBinaryName = {path}"))
-        .unwrap_or_default();
+    let binary = path.map_or_default(|path| format!("\nBinaryName = {path}"));
     format!(
         "\n[{table}]\nruntime_type = \"{RUNC_TYPE}\"\n\n[{table}.options]\nSystemdCgroup = false{binary}"
     )

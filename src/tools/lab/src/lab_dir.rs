@@ -66,10 +66,7 @@ impl LabConfig {
 
     /// The address families of the lab.
     pub(crate) fn families(&self) -> DualStack<IpFamily> {
-        self.nodes
-            .first()
-            .map(|n| n.address.families())
-            .unwrap_or_default()
+        self.nodes.first().map_or_default(|n| n.address.families())
     }
 
     /// The parent of the workers' cgroup roots.

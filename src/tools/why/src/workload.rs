@@ -48,7 +48,7 @@ fn is_owned_by(metadata: &ObjectMeta, owner: &Object) -> bool {
 fn selector(workload: &Object) -> String {
     let selector = workload.read::<Deployment>().spec().selector().parse();
     let selector = selector.ok().flatten();
-    selector.map(|s| s.to_string()).unwrap_or_default()
+    selector.map_or_default(|s| s.to_string())
 }
 
 /// `None` for the kinds without this field.

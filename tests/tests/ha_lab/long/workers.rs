@@ -33,8 +33,7 @@ fn a_worker_whose_certificate_has_expired_or_is_from_the_future_gets_a_new_one()
     kontiki_tests::wait::until("the lab's certificate has expired", super::DEADLINE, || {
         let error = kubectl(&lab, "get nodes")
             .err()
-            .map(|e| e.to_string())
-            .unwrap_or_default();
+            .map_or_default(|e| e.to_string());
         ensure!(error.contains("logged in"), "{error}");
         Ok(())
     })?;

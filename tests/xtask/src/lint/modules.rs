@@ -223,7 +223,7 @@ impl Token {
 
     fn inner(&self) -> Vec<Token> {
         let group = self.group.as_ref();
-        group.map(|group| lex(group.stream())).unwrap_or_default()
+        group.map_or_default(|group| lex(group.stream()))
     }
 }
 

@@ -75,7 +75,7 @@ impl<'a> FieldPath<'a> {
 
     /// The path as text, as in `spec.ports[0]`; empty for the root.
     pub fn text(&self) -> String {
-        let mut text = self.parent.map(FieldPath::text).unwrap_or_default();
+        let mut text = self.parent.map_or_default(FieldPath::text);
         match self.step {
             PathStep::Child(name) | PathStep::StructField(name, _) => {
                 text.extend([if text.is_empty() { "" } else { "." }, name]);

@@ -12,7 +12,7 @@ use crate::structural::text_format;
 
 /// The warnings that `old` did not already cause.
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let known = old.map(all_warnings).unwrap_or_default();
+    let known = old.map_or_default(all_warnings);
     all_warnings(new).difference(&known).cloned().collect()
 }
 

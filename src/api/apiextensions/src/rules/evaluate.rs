@@ -289,7 +289,7 @@ fn rule_violation_error(
     if !rule.field_path.is_empty() {
         path = path.child(&rule.field_path);
     }
-    let value = Some(value).filter(|_| !matches!(node.json_type.as_str(), "object" | "array"));
+    let value = (!matches!(node.json_type.as_str(), "object" | "array")).then_some(value);
     match rule.reason.as_str() {
         "FieldValueForbidden" => Error::forbidden(&path, detail),
         "FieldValueRequired" => Error::required(&path, detail),

@@ -74,7 +74,7 @@ fn char_at<'a>(text: &str, at: i64) -> EvaluationResult<'a> {
         return out_of_range(at);
     }
     let found = text.chars().nth(at as usize);
-    Ok(Value::text(found.map(String::from).unwrap_or_default()))
+    Ok(Value::text(found.map_or_default(String::from)))
 }
 
 fn substring<'a>(text: &str, start: i64, end: i64) -> EvaluationResult<'a> {

@@ -165,7 +165,7 @@ impl RawStatus {
         };
         let amount = |text: &str| text.parse::<Quantity>().unwrap_or(Quantity::ZERO);
         let mut out = ResourceList::new();
-        let requested_list = Some(requested_list).filter(|_| !self.is_resize_infeasible());
+        let requested_list = (!self.is_resize_infeasible()).then_some(requested_list);
         let lists = [Some(&actual.requests), Some(allocated), requested_list];
         for (name, text) in lists.into_iter().flatten().flatten() {
             if out.get(name).is_none_or(|have| amount(text) > amount(have)) {

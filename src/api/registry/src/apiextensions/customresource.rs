@@ -206,7 +206,7 @@ fn cell(kind: &str, value: Option<&Value>, now: Timestamp) -> Value {
             (None, Some(n)) => (n as i64).into(),
             _ => Value::Null,
         },
-        ("number", value) => value.as_f64().map(Value::from).unwrap_or_default(),
+        ("number", value) => value.as_f64().map_or_default(Value::from),
         ("boolean", Value::Bool(b)) => (*b).into(),
         ("date", Value::String(text)) if text.is_empty() => "<unknown>".into(),
         ("date", Value::String(text)) => match text.parse::<Timestamp>() {

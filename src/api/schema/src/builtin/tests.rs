@@ -88,7 +88,7 @@ fn property_summary(path: &str) -> String {
     } else {
         ""
     };
-    let default = p.default.as_ref().map(Value::to_string).unwrap_or_default();
+    let default = p.default.as_ref().map_or_default(Value::to_string);
     format!(
         "{:?} {list:?} [{keys}] {merge}{retain} {} {default} {:?}",
         p.schema.ty, p.patch_merge_key, p.omit

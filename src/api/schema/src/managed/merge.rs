@@ -28,10 +28,7 @@ pub(super) fn merge(
             Value::Object(live.clone())
         }
         (live, Value::Array(config)) if !is_atomic_list(cursor) => {
-            let live = live
-                .and_then(Value::as_array)
-                .map(Vec::as_slice)
-                .unwrap_or_default();
+            let live = live.and_then(Value::as_array).map_or_default(Vec::as_slice);
             merge_items(cursor, live, config)
         }
         (Some(Value::Array(live)), Value::Null) if !is_atomic_list(cursor) && !live.is_empty() => {

@@ -51,7 +51,7 @@ pub fn copy_managers_from_scale(
         {
             let gained = Manager {
                 api_version: api_version.to_owned(),
-                fields: path(api_version).map(field_set).unwrap_or_default(),
+                fields: path(api_version).map_or_default(field_set),
                 // Upstream records no time.
                 time: String::new(),
                 ..gained
@@ -68,7 +68,7 @@ fn managers_of(object: &Value) -> Vec<Manager> {
 
 /// The replicas, if this manager of a workload owns them.
 fn owned_replicas(owner: &Manager, path: ReplicasPath<'_>) -> FieldSet {
-    let replicas = path(&owner.api_version).map(field_set).unwrap_or_default();
+    let replicas = path(&owner.api_version).map_or_default(field_set);
     owner.fields.intersection(&replicas)
 }
 

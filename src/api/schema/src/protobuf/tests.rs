@@ -18,7 +18,7 @@ fn round_trip(object: &Value) -> Value {
 fn normalized(mut object: Value) -> Value {
     let (group, version) = {
         let api_version = object["apiVersion"].as_str().unwrap();
-        api_version.split_once('/').map_or(("", api_version), |x| x)
+        api_version.split_once('/').unwrap_or(("", api_version))
     };
     let kind = object["kind"].as_str().unwrap();
     let schemas = crate::Schemas::builtin();

@@ -211,10 +211,7 @@ impl api::MachineControl for MachineApi {
 
     fn config(&self) -> String {
         let config = self.config.lock();
-        config
-            .as_ref()
-            .map(MachineConfig::to_yaml)
-            .unwrap_or_default()
+        config.as_ref().map_or_default(MachineConfig::to_yaml)
     }
 
     fn apply_config(&self, config: &str, dry_run: bool) -> Result<String, String> {

@@ -116,7 +116,7 @@ impl Maintenance {
         if !request.document.is_empty() {
             check_other_sources(&request.document)?;
         }
-        let named = Some(Path::new(&request.disk)).filter(|_| !request.disk.is_empty());
+        let named = (!request.disk.is_empty()).then(|| Path::new(&request.disk));
         let mut done = "has its config, and reboots".to_owned();
         if installer::runs_from_iso() {
             let disks = installer::disks();

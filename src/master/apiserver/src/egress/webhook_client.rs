@@ -420,7 +420,7 @@ impl WebhookConnection {
                 // Only the path belongs into the request line.
                 let (mut head, body) = request.into_parts();
                 let path = head.uri.path_and_query().cloned();
-                head.uri = path.map(Uri::from).unwrap_or_default();
+                head.uri = path.map_or_default(Uri::from);
                 sender.send_request(Request::from_parts(head, body)).await
             }
             WebhookConnection::Http2(sender) => {

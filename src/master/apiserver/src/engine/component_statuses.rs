@@ -47,7 +47,7 @@ impl Engine {
     fn check_lease(&self, name: &str) -> Result<(), String> {
         let leases = self.kinds.for_resource(known::leases());
         let lease = leases.and_then(|leases| leases.cache.get("kube-system", name));
-        let lease = lease.map(|entry| entry.decode()).unwrap_or_default();
+        let lease = lease.map_or_default(|entry| entry.decode());
         let renewed = Lease::of(&lease)
             .spec()
             .renew_time()

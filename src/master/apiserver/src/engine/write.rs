@@ -306,7 +306,7 @@ impl Engine {
             Some(e) if e.revision == expected_revision => claims(&e.decode()),
             _ => return Ok(false),
         };
-        let new_claims = new.map(claims).unwrap_or_default();
+        let new_claims = new.map_or_default(claims);
         let shared_prefix = kind.strategy.shares_allocations_with();
         let shared_prefix =
             shared_prefix.map(|(group, plural)| keys::resource_prefix(group, plural));

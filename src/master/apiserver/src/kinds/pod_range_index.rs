@@ -65,7 +65,7 @@ impl CacheFollower for PodRangeIndex {
     }
 
     fn on_change(&self, name: &str, new: Option<&Entry>) {
-        let ranges = new.map(ranges_of).unwrap_or_default();
+        let ranges = new.map_or_default(ranges_of);
         self.0.write().replace(name, ranges);
     }
 }

@@ -94,7 +94,7 @@ impl Observer for CacheFeed {
             let mut parts = parts.into_iter();
             let first = parts.next();
             let others: Vec<_> = parts.map(|p| scope.spawn(|| self.decode_part(p))).collect();
-            let mut states = first.map(|p| self.decode_part(p)).unwrap_or_default();
+            let mut states = first.map_or_default(|p| self.decode_part(p));
             for other in others {
                 let other = other
                     .join()

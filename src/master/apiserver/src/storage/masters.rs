@@ -168,7 +168,7 @@ async fn reconcile(
     let registered: Vec<RegisteredMaster> =
         leases.iter().filter_map(|l| master_from_lease(l)).collect();
     let slice = cached.slices.get(NAMESPACE, NAME);
-    let published = slice.as_deref().map(slice_addresses).unwrap_or_default();
+    let published = slice.as_deref().map_or_default(slice_addresses);
     let plan = plan_masters(&registered, view, &published);
     for lease in leases
         .iter()

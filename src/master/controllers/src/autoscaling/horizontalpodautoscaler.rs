@@ -196,9 +196,7 @@ impl HorizontalController {
     fn take_history(&self, key: &ControllerKey) -> ScalingHistory {
         let mut targets = self.targets.lock();
         let target = targets.get_mut(key);
-        target
-            .map(|t| std::mem::take(&mut t.history))
-            .unwrap_or_default()
+        target.map_or_default(|t| std::mem::take(&mut t.history))
     }
 
     async fn read_target_scale(&self, hpa: &HorizontalPodAutoscaler) -> Result<Scale, String> {

@@ -6,7 +6,7 @@ const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// The FNV-1a hash of a text and the collision count, if there is one, encoded with [`ALPHABET`].
 pub(crate) fn name_suffix_hash(text: &str, collision_count: Option<i32>) -> String {
-    let count = collision_count.map(|n| n.to_string()).unwrap_or_default();
+    let count = collision_count.map_or_default(|n| n.to_string());
     let sum = text
         .bytes()
         .chain(count.bytes())

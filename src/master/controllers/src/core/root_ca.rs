@@ -102,9 +102,7 @@ impl Reconciler<String> for RootCaPublisher {
                 self.maps.create(key, &body).await
             }
             Some(RootCaCommand::Update(data)) => {
-                let metadata = map
-                    .map(|m| uid_and_version_precondition(&m.metadata))
-                    .unwrap_or_default();
+                let metadata = map.map_or_default(|m| uid_and_version_precondition(&m.metadata));
                 let patch = model!(core_v1::ConfigMap, {"metadata": metadata, "data": data});
                 let map_key = (key.as_str(), CONFIG_MAP_NAME);
                 self.maps

@@ -130,10 +130,7 @@ pub fn start(context: &ControllerContext) {
                 .volumes
                 .get("", name)
                 .filter(|v| !v.is_multi_attach_allowed());
-            enqueue_nodes_of_pods(
-                &q,
-                &volume.map(|v| c.pods_using_volume(&v)).unwrap_or_default(),
-            );
+            enqueue_nodes_of_pods(&q, &volume.map_or_default(|v| c.pods_using_volume(&v)));
         }
     });
     let (q, n) = (queue.clone(), controller.nodes.clone());

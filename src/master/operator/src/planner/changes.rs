@@ -158,9 +158,7 @@ impl GoalChooser {
             current.keys.clone(),
         );
         let author = config.metadata.annotations.get(AUTHOR_ANNOTATION);
-        let by = author
-            .map(|user| format!(", asked for by {user},"))
-            .unwrap_or_default();
+        let by = author.map_or_default(|user| format!(", asked for by {user},"));
         let message = format!("{}{by} begins", describe(record, &target));
         let awaited_user = author
             .filter(|_| current.settings.may_lock_out(&target.settings))

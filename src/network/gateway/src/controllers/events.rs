@@ -36,11 +36,7 @@ impl ProblemEventReporter {
         let mut report =
             |resource: &'static Resource, metadata: &ObjectMeta, problems: Vec<Problem>| {
                 let key = (resource.plural, ObjectName::of(metadata));
-                let reported = self
-                    .reported
-                    .get(&key)
-                    .map(Vec::as_slice)
-                    .unwrap_or_default();
+                let reported = self.reported.get(&key).map_or_default(Vec::as_slice);
                 for problem in problems.iter().filter(|p| !reported.contains(p)) {
                     let object_ref = ObjectRef::new(resource, metadata);
                     self.recorder

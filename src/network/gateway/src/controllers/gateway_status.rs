@@ -295,7 +295,7 @@ fn parent_status(
         let old = list(current, &["listeners"])
             .iter()
             .find(|l| l["name"] == *listener.name);
-        let old = old.map(conditions_of).unwrap_or_default();
+        let old = old.map_or_default(conditions_of);
         let kinds = listener.route_kinds.iter();
         let kinds = kinds.map(|k| model!("routeKind", {"group": GROUP, "kind": k.name()}));
         let key = (parent.clone(), listener.name.clone());

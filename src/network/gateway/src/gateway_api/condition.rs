@@ -94,9 +94,7 @@ pub fn replace_own_statuses<'a>(
     let own = own.map(|(reference, conditions)| {
         let mut old = current.iter().filter(is_own);
         let old = old.find(|entry| entry[reference_field] == reference);
-        let old = old
-            .map(|entry| list(entry, &["conditions"]))
-            .unwrap_or_default();
+        let old = old.map_or_default(|entry| list(entry, &["conditions"]));
         let mut entry = model!("reporter", {
             "controllerName": GATEWAY_CONTROLLER_NAME,
             "conditions": conditions_to_json(conditions, old, generation, now),

@@ -464,7 +464,7 @@ impl Validator<'_> {
                 .hostname
                 .as_ref()
                 .filter(|_| mode.is_some_and(ListenerMode::has_hostnames));
-            let hostname = hostname.map(|name| name.to_lowercase()).unwrap_or_default();
+            let hostname = hostname.map_or_default(|name| name.to_lowercase());
             let since = parent_claims.listener_since(&view.protocol, view.port, &hostname);
             let (route_kinds, invalid_kind) = route_kinds(view, mode);
             let namespaces = &view.allowed_routes.namespaces;
@@ -536,7 +536,7 @@ fn route_kinds(
     view: &ListenerView,
     mode: Option<ListenerMode>,
 ) -> (Vec<RouteKind>, Option<String>) {
-    let supported = mode.map(ListenerMode::kinds).unwrap_or_default();
+    let supported = mode.map_or_default(ListenerMode::kinds);
     if view.allowed_routes.kinds.is_empty() {
         return (supported.to_vec(), None);
     }

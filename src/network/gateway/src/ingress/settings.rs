@@ -189,10 +189,7 @@ impl Settings {
             affinity_cookie: affinity_cookie(&mut reader),
             app_root: reader.take_parsed("app-root", |t| t.starts_with('/').then(|| t.to_owned())),
             redirect: redirect(&mut reader),
-            aliases: reader
-                .take("server-alias")
-                .map(comma_separated)
-                .unwrap_or_default(),
+            aliases: reader.take("server-alias").map_or_default(comma_separated),
             backend_hostname: reader.take("upstream-vhost").map(Into::into),
             refusal: reader.refusal.take(),
             restricts_hosts: unenforced.iter().any(|r| r.covers_host),

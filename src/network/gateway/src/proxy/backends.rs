@@ -75,9 +75,7 @@ impl Backends {
     pub(crate) fn configure(&self, name: &str, backend: Option<&GatewayBackend>) {
         let shared_backend = self.get_or_create(name);
         let old = shared_backend.endpoints();
-        let new = backend
-            .map(|b| EndpointSet::new(name, b, &old))
-            .unwrap_or_default();
+        let new = backend.map_or_default(|b| EndpointSet::new(name, b, &old));
         *shared_backend.current.write() = Arc::new(new);
     }
 

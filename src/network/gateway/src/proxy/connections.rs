@@ -173,6 +173,7 @@ impl Http1Connection {
     }
 
     /// Sends a request, and waits for the headers of the response.
+    #[expect(clippy::result_large_err, reason = "hyper returns the unsent request")]
     pub(crate) async fn send(
         &mut self,
         request: Request<BackendRequestBody>,

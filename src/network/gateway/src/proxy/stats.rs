@@ -304,8 +304,7 @@ impl RequestRecord {
                 path: request
                     .uri
                     .path_and_query()
-                    .map(ToString::to_string)
-                    .unwrap_or_default(),
+                    .map_or_default(ToString::to_string),
                 protocol: format!("{:?}", request.version),
                 user_agent: text(&request.headers, USER_AGENT),
                 referer: text(&request.headers, REFERER),

@@ -69,7 +69,7 @@ fn main_routes(plan: &NetworkPlan) -> Vec<String> {
         .values()
         .filter(|r| r.table != POD_TO_NODE_ROUTE_TABLE);
     main.map(|r| {
-        let gateway = r.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
+        let gateway = r.gateway.map_or_default(|g| format!(" via {g}"));
         format!("{}{gateway} {}", r.destination, r.link)
             .trim_end()
             .to_owned()

@@ -262,7 +262,7 @@ async fn ask_runtime(runtime: &Runtime) -> RuntimeInfo {
             info.features = Some(crate::runtime::runtime_features::node_status_fields(
                 &response,
             ));
-            let conditions = response.status.map(|s| s.conditions).unwrap_or_default();
+            let conditions = response.status.map_or_default(|s| s.conditions);
             let unmet = conditions.into_iter().find(|c| {
                 !c.status && matches!(c.r#type.as_str(), "RuntimeReady" | "NetworkReady")
             });

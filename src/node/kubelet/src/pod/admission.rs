@@ -374,7 +374,7 @@ mod tests {
         };
         let reason = |os, others: &[Arc<Pod>]| {
             let rejected = rejection(&pod("new", os), others, &testing::config(), &machine);
-            rejected.map(|r| r.reason).unwrap_or_default()
+            rejected.map_or_default(|r| r.reason)
         };
         assert_eq!(reason("linux", &[]), "");
         assert_eq!(reason("windows", &[]), "PodOSSelectorNodeLabelDoesNotMatch");

@@ -156,7 +156,7 @@ impl Prober {
     fn container_results(&self, id: &str) -> ProbeResults {
         let containers = self.containers.lock();
         let container = containers.get(id);
-        container.map(|c| c.results.clone()).unwrap_or_default()
+        container.map_or_default(|c| c.results.clone())
     }
 
     fn update(&self, id: &str, update: impl FnOnce(&mut ProbeResults)) {

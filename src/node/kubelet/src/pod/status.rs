@@ -452,7 +452,7 @@ fn container_status(
     let mut out = model!(core_v1::ContainerStatus, {
         "name": container.name,
         "image": image.unwrap_or(&container.image),
-        "imageID": latest.map(|s| s.image_ref.as_str()).unwrap_or_default(),
+        "imageID": latest.map_or_default(|s| s.image_ref.as_str()),
         "ready": ready,
         "started": is_running && (is_init || probes.started),
         "restartCount": latest.map_or(written_count, |s| s.attempt),

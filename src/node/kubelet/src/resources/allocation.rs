@@ -376,11 +376,7 @@ impl Allocations {
     /// The applied resources of a pod.
     pub(crate) fn applied_resources(&self, uid: &str) -> PodResources {
         let table = self.0.lock();
-        table
-            .by_uid
-            .get(uid)
-            .map(|a| a.applied.clone())
-            .unwrap_or_default()
+        table.by_uid.get(uid).map_or_default(|a| a.applied.clone())
     }
 
     /// Records that the runtime has applied the resources of a container.

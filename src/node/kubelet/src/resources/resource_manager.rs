@@ -145,7 +145,7 @@ impl ResourceManager {
             (settings.memory_manager_policy == MemoryManagerPolicy::Static).then_some(memory);
         let (file, mut saved) = CheckpointFile::open(&config.root_dir);
         let online_cpus = cpus.as_ref().map(|c| c.shared_pool_without(&CpuSet::new()));
-        let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
+        let bindable = memory.as_ref().map_or_default(|_| numa_nodes);
         saved.drop_stale_assignments(&machine.boot_id, &online_cpus.unwrap_or_default(), bindable);
         // `saved.resources` has the resource names of the device plugins from before the restart.
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);

@@ -46,11 +46,7 @@ pub(crate) fn field_value(
         "metadata.annotations" => format_map(&metadata.annotations),
         "spec.nodeName" => pod.spec.node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => pod.spec.service_account_name.clone().unwrap_or_default(),
-        "status.hostIP" => context
-            .host_ips
-            .first()
-            .map(IpAddr::to_string)
-            .unwrap_or_default(),
+        "status.hostIP" => context.host_ips.first().map_or_default(IpAddr::to_string),
         "status.hostIPs" => {
             let ips: Vec<String> = context.host_ips.iter().map(IpAddr::to_string).collect();
             ips.join(",")

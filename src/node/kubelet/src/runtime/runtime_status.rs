@@ -330,16 +330,13 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
         started_at: timestamp_from_nanos(status.started_at),
         finished_at: timestamp_from_nanos(status.finished_at),
         exit_code: status.exit_code,
-        image: status
-            .image
-            .map(|i| {
-                if i.user_specified_image.is_empty() {
-                    i.image
-                } else {
-                    i.user_specified_image
-                }
-            })
-            .unwrap_or_default(),
+        image: status.image.map_or_default(|i| {
+            if i.user_specified_image.is_empty() {
+                i.image
+            } else {
+                i.user_specified_image
+            }
+        }),
         image_ref: status.image_ref,
         termination_message_file: status
             .mounts

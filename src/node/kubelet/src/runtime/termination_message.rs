@@ -33,8 +33,7 @@ pub fn read(
         let mut text = container
             .termination_message_file
             .as_deref()
-            .map(|f| tail(Path::new(f), MESSAGE_BYTES_MAX))
-            .unwrap_or_default();
+            .map_or_default(|f| tail(Path::new(f), MESSAGE_BYTES_MAX));
         if text.is_empty() && container.falls_back_to_logs_on_error && container.exit_code != 0 {
             let log = if container.log_path.is_empty() {
                 logs::pod_log_dir(&config.settings.pod_logs_dir, &pod.metadata)

@@ -76,12 +76,7 @@ impl CgroupSample {
         cri_labels: &HashMap<String, String>,
         usage: CgroupUsage,
     ) -> CgroupSample {
-        let label = |k: &str| {
-            cri_labels
-                .get(k)
-                .map(|v| escape_label_value(v))
-                .unwrap_or_default()
-        };
+        let label = |k: &str| cri_labels.get(k).map_or_default(|v| escape_label_value(v));
         let container = match scope {
             CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
@@ -244,7 +239,7 @@ impl StatsSources {
                 let names = [&*id, "pause", &*s.id];
                 out.push(CgroupSample {
                     created_nanos: Some(s.created_at),
-                    interfaces: process.map(interfaces).unwrap_or_default(),
+                    interfaces: process.map_or_default(interfaces),
                     ..CgroupSample::new(CgroupScope::Sandbox, names, &s.labels, usage)
                 });
             }

@@ -78,8 +78,8 @@ impl PodResourcesService {
         let mut devices = Vec::new();
         for (name, assigned) in &assignment.devices {
             let resource = self.manager.device_manager.resource(name);
-            let listed = resource.map(|r| r.devices).unwrap_or_default();
-            let nodes = |id: &str| listed.get(id).map(|d| d.numa_nodes).unwrap_or_default();
+            let listed = resource.map_or_default(|r| r.devices);
+            let nodes = |id: &str| listed.get(id).map_or_default(|d| d.numa_nodes);
             devices.extend(assigned.ids.iter().map(|id| device(name, id, nodes(id))));
         }
         v1::ContainerResources {

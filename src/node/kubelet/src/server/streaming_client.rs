@@ -89,7 +89,7 @@ async fn upgrade(
         let body = Limited::new(response.into_body(), ERROR_BYTES_MAX)
             .collect()
             .await;
-        let body = body.map(Collected::to_bytes).unwrap_or_default();
+        let body = body.map_or_default(Collected::to_bytes);
         let message = format!(
             "the container runtime rejects the stream with {status}: {}",
             String::from_utf8_lossy(&body).trim()

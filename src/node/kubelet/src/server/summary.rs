@@ -224,7 +224,7 @@ fn network(time: String, interfaces: &[InterfaceUsage]) -> NetworkStats {
     let default = interfaces.iter().find(|i| i.name == "eth0");
     NetworkStats {
         time,
-        default_interface: default.map(interface).unwrap_or_default(),
+        default_interface: default.map_or_default(interface),
         interfaces: interfaces.iter().map(interface).collect(),
     }
 }

@@ -141,7 +141,7 @@ impl TokenCache {
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "spec": {
-                "audiences": audience.map(|a| vec![a]).unwrap_or_default(),
+                "audiences": audience.map_or_default(|a| vec![a]),
                 "expirationSeconds": expiration_seconds,
                 "boundObjectRef": {
                     "apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid,

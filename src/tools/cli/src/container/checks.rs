@@ -127,11 +127,7 @@ mod tests {
                 mounts: &MountEntry::topmost(MountEntry::parse_all(mounts.as_bytes())),
             };
             change(&mut facts);
-            let message = facts
-                .check()
-                .err()
-                .map(|e| e.to_string())
-                .unwrap_or_default();
+            let message = facts.check().err().map_or_default(|e| e.to_string());
             let all = ["--init", "sudo podman", "--privileged", "--volume"];
             Vec::from_iter(all.into_iter().filter(|remedy| message.contains(remedy)))
         };

@@ -219,7 +219,7 @@ fn merge_unordered(
 /// The identity of an item: its merge key or its value.
 fn identity(item: &Value, key: Option<&str>) -> String {
     match key {
-        Some(key) => item.get(key).map(Value::to_string).unwrap_or_default(),
+        Some(key) => item.get(key).map_or_default(Value::to_string),
         None => item.to_string(),
     }
 }

@@ -112,10 +112,7 @@ impl AdmissionPlugin for ReservedAddresses {
         };
         let service = request.written_object().unwrap_or(&Value::Null);
         let (wanted, granted) = (load_balancer_ports(service), granted_ports(service));
-        let had = request
-            .old_object
-            .map(load_balancer_ports)
-            .unwrap_or_default();
+        let had = request.old_object.map_or_default(load_balancer_ports);
         if wanted.is_subset(&granted)
             || wanted.is_subset(&had)
             // The leader writes this Service, but a tenant's Gateway decides its ports.

@@ -36,7 +36,7 @@ pub(super) fn redirect_to_trailing_slash<B>(
         return None;
     }
     let uri = req.uri();
-    let query = uri.query().map(|q| format!("?{q}")).unwrap_or_default();
+    let query = uri.query().map_or_default(|q| format!("?{q}"));
     let location = HeaderValue::from_bytes(format!("{}/{query}", uri.path()).as_bytes()).ok()?;
     let mut r = Response::new(Body::empty());
     *r.status_mut() = StatusCode::MOVED_PERMANENTLY;

@@ -335,5 +335,5 @@ fn selector_text(v: Option<&Value>) -> String {
             .ok()
             .and_then(|s| s.to_selector().ok())
     };
-    parsed.map(|s| s.to_string()).unwrap_or_default()
+    parsed.map_or_default(|s| s.to_string())
 }

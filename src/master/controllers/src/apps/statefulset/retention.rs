@@ -61,7 +61,7 @@ pub(super) fn plan(
     } else if when_scaled && position == OrdinalPosition::ScaledDown {
         Some(pod)
     } else {
-        Some(set).filter(|_| when_deleted)
+        when_deleted.then_some(set)
     };
     let references: Vec<_> = owner.iter().map(Owner::controller_ref).collect();
     let is_current = managed.len() == references.len()

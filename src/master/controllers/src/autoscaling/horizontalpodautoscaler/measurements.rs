@@ -161,7 +161,7 @@ impl MetricsReader<'_> {
         let identifier = all.find(Field::is_set).unwrap_or_else(Field::unset);
         let metric = identifier.name().get();
         let selector = identifier.selector().parse().map_err(|e| e.to_string())?;
-        let selector = selector.map(|s| s.to_string()).unwrap_or_default();
+        let selector = selector.map_or_default(|s| s.to_string());
         let of_resource = |name: &str, container| {
             pod_metrics(pods.as_ref().map_err(Clone::clone)?, name, container)
                 .map(MetricMeasurement::Pods)

@@ -143,11 +143,7 @@ impl OwnerGraph {
     /// Adds or updates an object. Returns the uids of the objects to check.
     pub fn upsert(&mut self, node: ObjectNode) -> Vec<String> {
         let uid = node.uid.clone();
-        let old_owners = self
-            .nodes
-            .get(&uid)
-            .map(|n| n.owners.clone())
-            .unwrap_or_default();
+        let old_owners = self.nodes.get(&uid).map_or_default(|n| n.owners.clone());
         for o in &old_owners {
             self.unlink(&o.uid, &uid);
         }

@@ -123,7 +123,7 @@ mod tests {
         };
         let find = |spec: Value, host: &str| {
             let found = find_volume(&claim(spec), Some(&node(host)), &volumes);
-            found.map(|v| v.metadata.name.clone()).unwrap_or_default()
+            found.map_or_default(|v| v.metadata.name.clone())
         };
         assert_eq!(find(json!({}), "a"), "large");
         assert_eq!(find(json!({}), "b"), "on-b");

@@ -143,7 +143,7 @@ function Row({ setting: { path, schema, form }, text, fallback, isEdited, isRead
         <input
           {...common}
           placeholder={placeholder && `Default: ${placeholder}`}
-          {...(schema.type === "integer" && { type: "number", min: schema.minimum, max: schema.maximum })}
+          {...(schema.type === "integer" ? { type: "number", min: schema.minimum, max: schema.maximum } : { type: "text" })}
         />
       ) : (
         <textarea

@@ -97,7 +97,7 @@ mod tests {
             let node: NodeView = kontiki_json::from_value(node).expect("a node");
             let mut pod: Pod = kontiki_json::from_value(json!({"spec": spec})).expect("a pod");
             pod.is_static = is_static;
-            rejection(&node, &pod).map(|r| r.reason).unwrap_or_default()
+            rejection(&node, &pod).map_or_default(|r| r.reason)
         };
         for (zone, expected) in [("a", ""), ("b", "NodeAffinity")] {
             let term =

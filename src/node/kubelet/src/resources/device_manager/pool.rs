@@ -51,10 +51,7 @@ impl DevicePool {
     }
 
     fn numa_nodes(&self, id: &str) -> NumaMask {
-        self.devices
-            .get(id)
-            .map(|d| d.numa_nodes)
-            .unwrap_or_default()
+        self.devices.get(id).map_or_default(|d| d.numa_nodes)
     }
 
     /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the

@@ -148,7 +148,7 @@ mod tests {
         };
         let check = |u: &StorageUsage| {
             let found = violation(&pod, u, false);
-            found.map(|v| v.message).unwrap_or_default()
+            found.map_or_default(|v| v.message)
         };
         assert_eq!(check(&usage(50, 5, 5)), "");
         assert_eq!(

@@ -247,7 +247,7 @@ async fn exclusive_resources_are_not_resized() {
     let reason = |node: &TestNode, cpu, memory| {
         let new = pod("a", cpu, memory, 0);
         let rejection = node.open_manager().resize_rejection(&allocated, &new);
-        rejection.map(|r| r.reason).unwrap_or_default()
+        rejection.map_or_default(|r| r.reason)
     };
     assert_eq!(reason(&node, "1", "2Gi"), "Infeasible");
     node.config.settings.memory_manager_policy = MemoryManagerPolicy::None;

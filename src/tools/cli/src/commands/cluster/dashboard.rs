@@ -46,9 +46,7 @@ pub(crate) async fn link(client: &RestClient, namespace: Option<&str>) -> Result
     let answer: Value =
         serde_json::from_slice(&answer.context("cannot get a link to the dashboard")?.body)?;
     let secret = answer["link"].as_str().context("the answer has no link")?;
-    let namespace = namespace
-        .map(|name| format!("&ns={}", percent_encode(name)))
-        .unwrap_or_default();
+    let namespace = namespace.map_or_default(|name| format!("&ns={}", percent_encode(name)));
     // A browser does not send the fragment, so no log has the secret.
     Ok(format!(
         "{}/dashboard/#/?link={secret}{namespace}",

@@ -173,7 +173,7 @@ pub(crate) fn table(checks: &Checks) -> String {
         .iter()
         .flat_map(|(machine, all)| all.iter().map(move |check| (machine, check)))
     {
-        let problem = Some(&check.details).filter(|_| check.result != Severity::Ok);
+        let problem = (check.result != Severity::Ok).then_some(&check.details);
         rows.entry((check.result, &check.name, problem))
             .or_default()
             .push((machine, &check.details));

@@ -232,7 +232,7 @@ async fn list(args: &ReportArgs) -> Result<()> {
         .context("cannot list the images")?;
     let rows = all.iter().map(|s| {
         let size = mebibytes(s.image.blobs.iter().map(|blob| blob.size).sum());
-        let names = |all: &[String]| Some(all.join(",")).filter(|_| !all.is_empty());
+        let names = |all: &[String]| (!all.is_empty()).then(|| all.join(","));
         let [on, missing] = [&s.masters, &s.missing_on].map(|m| names(m).unwrap_or("-".into()));
         let digest = s.image.manifest.digest.to_string();
         [s.image.name.clone(), size, on, missing, digest]

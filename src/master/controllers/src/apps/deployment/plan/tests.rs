@@ -199,9 +199,7 @@ impl DeploymentModel {
 
     fn progress_reason(&self) -> String {
         let d = self.deployment();
-        conditions::find(&d.status.conditions, PROGRESSING)
-            .map(|c| c.reason.clone())
-            .unwrap_or_default()
+        conditions::find(&d.status.conditions, PROGRESSING).map_or_default(|c| c.reason.clone())
     }
 }
 

@@ -77,9 +77,8 @@ impl CsiPlugin {
         info: &NodeGetInfoResponse,
     ) -> Result<(), CallError> {
         let topology = info.accessible_topology.as_ref();
-        let topology: BTreeMap<&String, &String> = topology
-            .map(|t| t.segments.iter().collect())
-            .unwrap_or_default();
+        let topology: BTreeMap<&String, &String> =
+            topology.map_or_default(|t| t.segments.iter().collect());
         let node = self.node().await?;
         for (key, value) in &topology {
             let other = node.labels.get(*key).filter(|v| v != value);

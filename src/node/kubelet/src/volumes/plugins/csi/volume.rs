@@ -79,7 +79,7 @@ impl CsiVolume {
             AccessType::Mount(MountVolume {
                 fs_type: self.source.fs_type.clone(),
                 mount_flags: self.mount_options.clone(),
-                volume_mount_group: group.map(|g| g.to_string()).unwrap_or_default(),
+                volume_mount_group: group.map_or_default(|g| g.to_string()),
             })
         };
         let first = self.access_modes.first();

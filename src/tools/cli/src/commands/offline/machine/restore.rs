@@ -122,7 +122,7 @@ impl PreparedRestore {
             snapshot.clone_into(&mut restore.options.name);
             let file = access.recovery_file.as_deref();
             let keys = file.map(RecoveryKeys::read_existing).transpose()?;
-            restore.options.recovery_file = keys.map(|k| k.file_text()).unwrap_or_default();
+            restore.options.recovery_file = keys.map_or_default(|k| k.file_text());
             return Ok(restore);
         }
         let found = access.find(snapshot, dir).await?;

@@ -382,10 +382,7 @@ impl PullError {
                 [one] => one.clone(),
                 all => format!("[{}]", all.join(", ")),
             },
-            runtime_message: errors
-                .last()
-                .map(|e| e.message().to_owned())
-                .unwrap_or_default(),
+            runtime_message: errors.last().map_or_default(|e| e.message().to_owned()),
         }
     }
 
