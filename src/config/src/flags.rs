@@ -1,5 +1,7 @@
 //! The flags of the settings, for clap.
 
+use std::collections::HashMap;
+
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use kontiki_json::Value;
@@ -78,9 +80,10 @@ impl FromArgMatches for Settings {
 /// Shows the flags of some settings in the help of a command, under the names of their sections:
 /// `#[command(mut_args = show(…))]`.
 pub fn show(is_used: fn(&Setting) -> bool) -> impl Fn(Arg) -> Arg {
+    let used = with_flags().filter(|(setting, _)| is_used(setting));
+    let used: HashMap<&str, &Setting> = used.map(|(setting, name)| (name, setting)).collect();
     move |arg| {
-        let found = with_flags().find(|(_, name)| arg.get_id() == *name);
-        let Some((setting, _)) = found.filter(|(setting, _)| is_used(setting)) else {
+        let Some(setting) = used.get(arg.get_id().as_str()) else {
             return arg;
         };
         let schema = setting.schema();
