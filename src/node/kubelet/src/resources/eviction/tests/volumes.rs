@@ -144,6 +144,25 @@ async fn the_offender_goes_alone_and_returns_when_its_owner_has_cleaned_up() {
 }
 
 #[tokio::test]
+async fn an_eviction_that_a_restart_has_interrupted_is_completed() {
+    let mut node = Node::start().await;
+    node.set_used("pvc-hog", 42 * GIB, 2);
+    node.set_free(8, 900_000);
+    node.settle().await;
+    // The state after the restart: the stop names a pod that has neither a sandbox nor failed.
+    node.put_pod("interrupted", "hog", true);
+    node.wait_for_event("Pod", "FailedMount").await;
+    let context = node.kubelet.workers.context.clone();
+    let mut stop = context.volumes.claimed.stopped().remove(0).stop.unwrap();
+    let pods = context.pods.list().into_iter();
+    stop.pods.extend(pods.map(|pod| pod.metadata.uid.clone()));
+    context.volumes.claimed.set_stop("pvc-hog", Some(stop));
+    assert_eq!(node.settle().await, (vec!["db".into()], true));
+    node.wait_until_evicted("interrupted", "default/hog was filling the disk")
+        .await;
+}
+
+#[tokio::test]
 async fn a_pod_that_writes_instead_of_cleaning_up_is_evicted_too() {
     let mut node = Node::start().await;
     node.set_used("pvc-hog", 42 * GIB, 2);

@@ -99,8 +99,11 @@ impl VolumeGuard {
         for active in self.workers.active_pods() {
             let pod = &active.pod;
             let stop = stopped.iter().find_map(|directory| directory.stop_for(pod));
-            // A replacement waits for its volume instead.
-            let Some(stop) = stop.filter(|_| !active.runtime_status.sandboxes.is_empty()) else {
+            // A replacement waits for its volume instead. A pod that the stop names can have lost
+            // its sandbox to an eviction that a restart has interrupted.
+            let has_sandbox = !active.runtime_status.sandboxes.is_empty();
+            let stop = stop.filter(|stop| has_sandbox || stop.pods.contains(&pod.metadata.uid));
+            let Some(stop) = stop else {
                 continue;
             };
             let termination = ForcedTermination {
