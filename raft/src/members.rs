@@ -127,6 +127,9 @@ pub enum MemberProblem {
         "runs, but refuses this master. If it was restored or recovered and its cluster works, run `kontiki reset` on this master, and join it again ({0})"
     )]
     Refuses(String),
+    /// A new member of this cluster has its address. Only a probe finds that.
+    #[error("is joining again with a new store, which replaces its old one when it has caught up")]
+    Rejoining,
 }
 
 /// The replacement of a damaged or outdated database by that of the other members.

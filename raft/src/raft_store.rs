@@ -35,7 +35,8 @@ use crate::limits::{HISTORY_PAGE_ROWS_MAX, INVITATION_TTL, LEADER_RETRY_INTERVAL
 use crate::observers::{History, Observer, ObserverRegistration};
 use crate::platform::{self, RuntimeThread};
 use crate::storage::state::AppliedState;
-use crate::storage::{Db, DbError, IfMissing};
+use crate::storage::torn_log::open_discarding_torn_writes;
+use crate::storage::{Db, DbError, OpenMode};
 use crate::transaction;
 use crate::{
     Bootstrap, ChangePage, ClusterError, KeyValue, Leadership, MemberStatus, Op, OpenError,
@@ -93,7 +94,7 @@ impl RaftStore {
     /// Opens the store with a custom database and transport, such as the simulation's.
     pub(crate) async fn open_with(
         config: StoreConfig,
-        open_database: impl Fn(&Path, IfMissing) -> Result<Db, DbError> + Clone + Send + Sync + 'static,
+        open_database: impl Fn(&Path, OpenMode) -> Result<Db, DbError> + Clone + Send + Sync + 'static,
         connector: Arc<dyn PeerConnector>,
     ) -> Result<RaftStore, OpenError> {
         config.validate()?;
@@ -257,7 +258,7 @@ struct OpenedFiles {
 impl OpenedFiles {
     fn open(
         mut config: StoreConfig,
-        open_database: impl FnOnce(&Path, IfMissing) -> Result<Db, DbError>,
+        open_database: impl Fn(&Path, OpenMode) -> Result<Db, DbError>,
     ) -> Result<OpenedFiles, OpenError> {
         let cluster = config.cluster.as_deref();
         let data_dir = DataDir::open(&config.data_dir, cluster, &config.bootstrap)?;
@@ -274,7 +275,7 @@ impl OpenedFiles {
             config.bootstrap = Bootstrap::Join(seeds.unwrap_or_else(|| config.peer_hints.clone()));
         }
         let corrupt = |error: io::Error| database_error(&path, error.to_string());
-        let db = open_database(&path, IfMissing::for_data_dir(&data_dir))
+        let db = open_discarding_torn_writes(&data_dir, open_database)
             .map_err(|error| database_error(&path, error.to_string()))?;
         repair::check_synced_writes(&data_dir, &db)?;
         let (core, applied) = StoreCore::new(identity, db, disk, &config).map_err(corrupt)?;

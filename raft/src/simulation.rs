@@ -10,7 +10,8 @@
 //! - The same seed and code give the same run.
 //! - A machine that [crashed](SimulatedMachine::crash) does nothing more: its tasks are aborted.
 //! - Synced writes are lost only by a [`DiskDamage`]. A power failure keeps a prefix of the
-//!   unsynced writes, as with a write-ahead log.
+//!   unsynced writes, and can leave a torn one followed by some of the others, as a disk stores
+//!   pages in any order.
 //!
 //! **Out of scope.** Checking the store's guarantees. Callers do that with the [`StorageEvent`]s.
 
@@ -34,7 +35,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::Instant;
 
 use crate::platform::{self, FileSystemSpace, SimulatedHost};
-use crate::storage::{Db, IfMissing};
+use crate::storage::{Db, OpenMode};
 use crate::{OpenError, RaftStore, StoreConfig};
 
 pub use damage::{DiskCopy, DiskDamage};
@@ -123,7 +124,7 @@ impl Simulation {
 pub enum Crash {
     /// The process is killed. Unsynced writes survive in the operating system.
     ProcessKill,
-    /// The power fails. Only a prefix of the unsynced writes survives.
+    /// The power fails. Unsynced writes can be lost or torn.
     PowerLoss,
 }
 
@@ -182,8 +183,8 @@ impl SimulatedMachine {
     /// The same as [`RaftStore::open`].
     pub async fn open_store(self: Arc<Self>, config: StoreConfig) -> Result<RaftStore, OpenError> {
         let machine = Arc::clone(&self);
-        let open_database = move |path: &Path, if_missing: IfMissing| {
-            disk::open(Arc::clone(&machine), path, if_missing).map(Db::simulated)
+        let open_database = move |path: &Path, mode: OpenMode| {
+            disk::open(Arc::clone(&machine), path, mode).map(|db| Db::simulated(db, mode))
         };
         let connector = Arc::new(network::SimulatedConnector(self));
         RaftStore::open_with(config, open_database, connector).await

@@ -21,6 +21,7 @@ pub(crate) mod scrub;
 mod simulated;
 pub(crate) mod state;
 pub(crate) mod summary;
+pub(crate) mod torn_log;
 // Column families in memory, for simulated disks.
 #[cfg(simulation)]
 mod tables;
@@ -38,7 +39,9 @@ use self::rocksdb::RocksDb as ActiveEngine;
 use self::simulated::AnyEngine as ActiveEngine;
 use crate::codec;
 
-pub(crate) use engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
+pub(crate) use engine::{
+    ColumnFamily, DbError, IfMissing, OpenMode, ReadView, RowIterator, StorageEngine,
+};
 #[cfg(simulation)]
 pub(crate) use simulated::SimulatedDatabase;
 #[cfg(simulation)]
@@ -56,8 +59,8 @@ pub(crate) struct Db {
 
 impl Db {
     /// Opens the database, or creates it. An existing one that lacks something is not repaired.
-    pub(crate) fn open(path: &Path, if_missing: IfMissing) -> Result<Db, DbError> {
-        ActiveEngine::open(path, if_missing).map(Db::activate)
+    pub(crate) fn open(path: &Path, mode: OpenMode) -> Result<Db, DbError> {
+        ActiveEngine::open(path, mode).map(|engine| Db::opened(engine, mode))
     }
 
     /// Opens a damaged database for reading, with the writes before the first damage of its
@@ -66,8 +69,10 @@ impl Db {
         ActiveEngine::open_damaged(path).map(Db::new)
     }
 
-    fn activate(engine: ActiveEngine) -> Db {
-        engine.on_activated();
+    fn opened(engine: ActiveEngine, mode: OpenMode) -> Db {
+        if !mode.is_copy() {
+            engine.on_activated();
+        }
         Db::new(engine)
     }
 
@@ -240,7 +245,7 @@ mod tests {
     use super::*;
 
     fn open(path: &Path) -> Arc<Db> {
-        Arc::new(Db::open(path, IfMissing::Create).expect("it opens"))
+        Arc::new(Db::open(path, IfMissing::Create.into()).expect("it opens"))
     }
 
     fn put(db: &Arc<Db>, key: &str, value: &str) {

@@ -13,6 +13,7 @@ use crate::datadir::DataDir;
 use crate::platform::now_ms;
 use crate::storage::record::Record;
 use crate::storage::state::AppliedState;
+use crate::storage::torn_log::open_discarding_torn_writes;
 use crate::storage::{ColumnFamily, Db, IfMissing, ReadView, RowIterator, keys};
 use crate::{Bootstrap, OpenError, RaftStore, StoreError};
 
@@ -112,7 +113,9 @@ impl StoppedStore {
                 path: data_dir.to_owned(),
             });
         }
-        let db = open_database(&dir.database_path(), IfMissing::Fail)?;
+        let db = open_discarding_torn_writes(&dir, Db::open)
+            .map(Arc::new)
+            .map_err(|error| corrupt_database_error(&dir.database_path(), &error))?;
         Ok(StoppedStore { dir, db })
     }
 
@@ -172,7 +175,7 @@ pub(crate) fn unapplied_entries(applied: &AppliedState, last: Option<LogId>) -> 
 
 /// Opens the database.
 pub(crate) fn open_database(path: &Path, if_missing: IfMissing) -> Result<Arc<Db>, OpenError> {
-    Db::open(path, if_missing)
+    Db::open(path, if_missing.into())
         .map(Arc::new)
         .map_err(|error| corrupt_database_error(path, &error))
 }

@@ -12,7 +12,7 @@ use super::leader_client::LeaderReply;
 use super::membership::{current_leader_id, member_reports};
 use super::node::NodeHandle;
 use super::store_core::StoreCore;
-use super::transport::{MemberReport, PeerCallError, PeerRequest, PeerResponse};
+use super::transport::{MemberReport, PeerCallError, PeerRequest, PeerResponse, PeerTarget};
 use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_TIMEOUT, MEMBER_CHANGE_TIMEOUT};
 use crate::{ClusterError, MemberProblem, MemberRole, MemberStatus, StoreError};
 
@@ -33,13 +33,19 @@ pub(crate) async fn probe_members(node: &NodeHandle) -> Vec<MemberStatus> {
     let client = &*node.leader_client;
     let timeout = PROBE_TIMEOUT + client.core.timing.extension();
     let probes = client.other_members().into_iter().map(|target| async move {
-        let response = client
-            .transport
-            .call(&target, PeerRequest::Leader, timeout)
-            .await;
-        match response {
+        let call = |target| client.transport.call(target, PeerRequest::Leader, timeout);
+        let any_id = PeerTarget {
+            id: 0,
+            address: target.address.clone(),
+        };
+        match call(&target).await {
             Err(PeerCallError::Rejected(why)) => {
-                Some((target.id, Some(MemberProblem::Refuses(why))))
+                let problem = match call(&any_id).await {
+                    Err(PeerCallError::Rejected(_)) => Some(MemberProblem::Refuses(why)),
+                    Err(_) => None,
+                    Ok(_) => Some(MemberProblem::Rejoining),
+                };
+                Some((target.id, problem))
             }
             Err(_) | Ok(PeerResponse::Unavailable(_)) => Some((target.id, None)),
             Ok(_) => None,

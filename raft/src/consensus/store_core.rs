@@ -259,7 +259,7 @@ impl StoreCore {
         use crate::storage::IfMissing;
 
         let directory = tempfile::tempdir().unwrap();
-        let db = Db::open(&directory.path().join("db"), IfMissing::Create).unwrap();
+        let db = Db::open(&directory.path().join("db"), IfMissing::Create.into()).unwrap();
         let identity = MemberIdentity {
             cluster: "c".to_owned(),
             node_id: 1,

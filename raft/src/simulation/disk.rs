@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::{Crash, SimulatedMachine, Simulation, event};
 use crate::storage::{
-    ColumnFamilies, DbError, IfMissing, SimulatedDatabase, TableContents, TableWrite,
+    ColumnFamilies, DbError, IfMissing, OpenMode, SimulatedDatabase, TableContents, TableWrite,
 };
 use crate::{codec, datadir};
 
@@ -25,6 +25,9 @@ const ID_FILE: &str = "simulated-id";
 const CONTENTS_FILE: &str = "simulated-contents";
 /// The real file that every RocksDB has.
 pub(super) const CURRENT_FILE: &str = "CURRENT";
+
+/// How many of a thousand logs that lose writes have a hole, instead of an earlier end.
+const TORN_PERMILLE: u64 = 500;
 
 /// The latency and faults of a disk.
 #[derive(Debug, Clone)]
@@ -96,6 +99,7 @@ impl SimulatedDisk {
             let mut files = files.lock();
             change(*id, &mut files.synced);
             files.current = files.synced.clone();
+            files.after_torn_batch = None;
         }
     }
 
@@ -144,6 +148,8 @@ struct DatabaseFiles {
     synced: ColumnFamilies,
     /// Batches that are written and not synced.
     unsynced: Vec<Vec<TableWrite>>,
+    /// If the log has a torn batch after the rows: the batches that are readable behind it.
+    after_torn_batch: Option<Vec<Vec<TableWrite>>>,
     /// How many batches have been synced.
     synced_batches: u64,
     /// Identifies the latest open instance. Only that instance can write.
@@ -168,13 +174,29 @@ impl DatabaseFiles {
         let written = self.written_batches();
         let kept = match crash {
             Crash::ProcessKill => written,
-            // A torn batch is dropped, along with all later batches.
             Crash::PowerLoss => simulation.random(self.synced_batches..=written),
         };
         self.sync(kept);
-        self.unsynced.clear();
+        let lost = std::mem::take(&mut self.unsynced);
+        if !lost.is_empty() && simulation.chance(TORN_PERMILLE) {
+            let later = lost.into_iter().skip(1);
+            self.after_torn_batch = Some(later.filter(|_| simulation.chance(500)).collect());
+        }
         self.current = self.synced.clone();
         self.open_generation += 1;
+    }
+
+    /// A separate database with the rows, and optionally the batches behind a torn one.
+    fn copy(&self, skips_damage: bool) -> DatabaseFiles {
+        let mut copy = DatabaseFiles {
+            current: self.current.clone(),
+            ..DatabaseFiles::default()
+        };
+        let later = self.after_torn_batch.iter().flatten();
+        for writes in later.filter(|_| skips_damage) {
+            copy.current.write(writes);
+        }
+        copy
     }
 }
 
@@ -194,11 +216,19 @@ struct OpenDatabase {
 pub(super) fn open(
     machine: Arc<SimulatedMachine>,
     path: &Path,
-    if_missing: IfMissing,
+    mode: OpenMode,
 ) -> Result<Box<dyn SimulatedDatabase>, DbError> {
-    let files = find_or_create_database(&machine, path, if_missing)?;
+    let mut files = find_or_create_database(&machine, path, mode)?;
+    if mode.is_copy() {
+        let copy = files.lock().copy(mode == OpenMode::CopyAroundDamage);
+        files = Arc::new(Mutex::new(copy));
+    }
     let open_generation = {
         let mut files = files.lock();
+        if files.after_torn_batch.is_some() && mode != OpenMode::CutAtDamage {
+            return Err(DbError::new("Corruption: the simulated log is torn"));
+        }
+        files.after_torn_batch = None;
         files.open_generation += 1;
         files.open_generation
     };
@@ -266,7 +296,7 @@ impl SimulatedDatabase for OpenDatabase {
     }
 
     fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError> {
-        open(Arc::clone(&self.machine), path, IfMissing::Fail)
+        open(Arc::clone(&self.machine), path, IfMissing::Fail.into())
     }
 
     fn on_activated(&self) {
@@ -292,7 +322,7 @@ impl Drop for OpenDatabase {
 fn find_or_create_database(
     machine: &SimulatedMachine,
     path: &Path,
-    if_missing: IfMissing,
+    mode: OpenMode,
 ) -> Result<Arc<Mutex<DatabaseFiles>>, DbError> {
     let mut databases = machine.disk.databases.lock();
     let id_path = path.join(ID_FILE);
@@ -308,7 +338,7 @@ fn find_or_create_database(
                 .map_err(|error| DbError::new(format!("a damaged checkpoint: {error}")))?;
             ColumnFamilies::from(contents)
         }
-        Err(_) if if_missing == IfMissing::Create => ColumnFamilies::default(),
+        Err(_) if mode == IfMissing::Create.into() => ColumnFamilies::default(),
         Err(error) => return Err(file_error(error)),
     };
     let id = databases.last_key_value().map_or(1, |(id, _)| id + 1);

@@ -122,7 +122,7 @@ impl TestMember {
         let mut data_dir = DataDir::open(path, Some("c"), &crate::Bootstrap::NewCluster).unwrap();
         let db = Db::open(
             &data_dir.database_path(),
-            IfMissing::for_data_dir(&data_dir),
+            IfMissing::for_data_dir(&data_dir).into(),
         )
         .unwrap();
         data_dir.mark_database_complete().unwrap();

@@ -26,6 +26,31 @@ impl IfMissing {
     }
 }
 
+/// What opening does with the write-ahead log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OpenMode {
+    /// Refuses any damage but a shortened last record.
+    Intact(IfMissing),
+    /// Discards the writes from the first damage on, for good.
+    CutAtDamage,
+    /// Opens a temporary copy with the writes before the first damage.
+    CopyBeforeDamage,
+    /// Opens a temporary copy with all readable writes, also those after damage.
+    CopyAroundDamage,
+}
+
+impl OpenMode {
+    pub(crate) fn is_copy(self) -> bool {
+        matches!(self, Self::CopyBeforeDamage | Self::CopyAroundDamage)
+    }
+}
+
+impl From<IfMissing> for OpenMode {
+    fn from(if_missing: IfMissing) -> OpenMode {
+        OpenMode::Intact(if_missing)
+    }
+}
+
 /// A set of rows, ordered by their keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ColumnFamily {
@@ -85,7 +110,7 @@ pub(crate) trait StorageEngine: Sized + Send + Sync + 'static {
 
     /// Opens the database in a directory, or creates it. An existing one that lacks something is
     /// not repaired.
-    fn open(path: &Path, if_missing: IfMissing) -> Result<Self, DbError>;
+    fn open(path: &Path, mode: OpenMode) -> Result<Self, DbError>;
 
     /// Opens a damaged database for reading, with the writes before the first damage of its
     /// write-ahead log.

@@ -10,7 +10,9 @@ use rocksdb::{
     DBRecoveryMode, InfoLogger, LogLevel, Options, ReadOptions, Snapshot, WriteBatch,
 };
 
-use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
+use super::engine::{
+    ColumnFamily, DbError, IfMissing, OpenMode, ReadView, RowIterator, StorageEngine,
+};
 use crate::datadir::budget::DiskBudget;
 use crate::error::DatabaseFault;
 use crate::{datadir, platform};
@@ -97,9 +99,19 @@ impl StorageEngine for RocksDb {
     type Rows<'a> = RocksRows<'a>;
     type View<'a> = RocksView<'a>;
 
-    fn open(path: &Path, if_missing: IfMissing) -> Result<RocksDb, DbError> {
+    fn open(path: &Path, mode: OpenMode) -> Result<RocksDb, DbError> {
+        use DBRecoveryMode::{PointInTime, SkipAnyCorruptedRecord, TolerateCorruptedTailRecords};
+        let recovery = match mode {
+            OpenMode::Intact(_) => TolerateCorruptedTailRecords,
+            OpenMode::CutAtDamage | OpenMode::CopyBeforeDamage => PointInTime,
+            OpenMode::CopyAroundDamage => SkipAnyCorruptedRecord,
+        };
+        if mode.is_copy() {
+            return RocksDb::open_copy(path, recovery, usize::MAX);
+        }
         let (mut options, families) = database_options(path);
-        let create = if_missing == IfMissing::Create;
+        options.set_wal_recovery_mode(recovery);
+        let create = mode == OpenMode::Intact(IfMissing::Create);
         options.create_if_missing(create);
         options.create_missing_column_families(create);
         let db = DB::open_cf_descriptors(&options, path, families)?;
@@ -107,7 +119,7 @@ impl StorageEngine for RocksDb {
     }
 
     fn open_damaged(path: &Path) -> Result<RocksDb, DbError> {
-        match RocksDb::open_copy(path, DBRecoveryMode::PointInTime, usize::MAX) {
+        match RocksDb::open(path, OpenMode::CopyBeforeDamage) {
             // RocksDB refuses to stop at the damage if a column family was flushed after it. The
             // oldest log alone has no gap either. Other errors must not cost the later logs.
             Err(error) if DatabaseFault::FlushedAfterDamage.is_in(&error.to_string()) => {
@@ -120,7 +132,7 @@ impl StorageEngine for RocksDb {
     /// Opens another existing database. All RocksDBs are on the real file system, so `self` is not
     /// needed.
     fn open_on_same_disk(&self, path: &Path) -> Result<RocksDb, DbError> {
-        RocksDb::open(path, IfMissing::Fail)
+        RocksDb::open(path, IfMissing::Fail.into())
     }
 
     fn set_removed_on_close(&self, removed: bool) {
@@ -334,9 +346,6 @@ fn database_options(path: &Path) -> (Options, [ColumnFamilyDescriptor; ColumnFam
     let budget = DiskBudget::new(space.map_or(0, |space| space.total_bytes));
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
     let mut options = Options::default();
-    // A crash leaves a torn tail. Damage anywhere else is refused, not skipped: skipping would
-    // silently lose acknowledged writes.
-    options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
     // Only the newest write-ahead log can have a torn tail. Older ones must be complete.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_max_total_wal_size(budget.wal_bytes());
@@ -400,7 +409,7 @@ mod tests {
     fn keys_after_damage(log_index: usize) -> Vec<&'static str> {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
-        let rocks = RocksDb::open(&path, IfMissing::Create).unwrap();
+        let rocks = RocksDb::open(&path, IfMissing::Create.into()).unwrap();
         let put = |family, key: &str| rocks.db.put_cf(rocks.family(family), key, "1").unwrap();
         put(ColumnFamily::Log, "flushed");
         put(ColumnFamily::Current, "a");

@@ -6,7 +6,7 @@ use std::path::Path;
 use futures::future::BoxFuture;
 
 use super::Db;
-use super::engine::{ColumnFamily, DbError, IfMissing, ReadView, RowIterator, StorageEngine};
+use super::engine::{ColumnFamily, DbError, OpenMode, ReadView, RowIterator, StorageEngine};
 use super::rocksdb::{RocksDb, RocksRows, RocksView};
 use super::tables::{ColumnFamilies, TableRows, TableWrite};
 
@@ -64,8 +64,8 @@ pub(crate) enum AnyRows<'a> {
 
 impl Db {
     /// The database of a store on a simulated machine.
-    pub(crate) fn simulated(database: Box<dyn SimulatedDatabase>) -> Db {
-        Db::activate(AnyEngine::Simulated(database))
+    pub(crate) fn simulated(database: Box<dyn SimulatedDatabase>, mode: OpenMode) -> Db {
+        Db::opened(AnyEngine::Simulated(database), mode)
     }
 }
 
@@ -90,8 +90,8 @@ impl StorageEngine for AnyEngine {
     type Rows<'a> = AnyRows<'a>;
     type View<'a> = AnyView<'a>;
 
-    fn open(path: &Path, if_missing: IfMissing) -> Result<AnyEngine, DbError> {
-        RocksDb::open(path, if_missing).map(AnyEngine::Rocks)
+    fn open(path: &Path, mode: OpenMode) -> Result<AnyEngine, DbError> {
+        RocksDb::open(path, mode).map(AnyEngine::Rocks)
     }
 
     fn open_damaged(path: &Path) -> Result<AnyEngine, DbError> {

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crate::datadir::sync_count::SyncCountFile;
 use crate::recover::Recovery;
-use crate::{Bootstrap, MemberRole, Op, Store, Txn};
+use crate::{Bootstrap, MemberProblem, MemberRole, Op, Store, Txn};
 
 use crate::tests::support::{TestCluster, WAIT};
 
@@ -259,6 +260,86 @@ async fn a_sole_member_that_has_lost_writes_starts_only_when_the_loss_is_accepte
         assert!(cluster.read(0, "old").await.is_some());
         cluster.put(0, "after", "1").await;
     }
+}
+
+const PAGE_BYTES: usize = 4096;
+
+/// A sole member that has crashed after `count` writes of ten pages each, with the file `SYNCED`
+/// as it was before them. Also returns its log, and the first whole page of these writes.
+async fn crashed_with_large_writes(count: usize) -> (TestCluster, PathBuf, usize) {
+    let mut cluster = TestCluster::with_voters(1).await;
+    write(&cluster, 0, "old", 3).await;
+    let dir = cluster.data_dir(0);
+    let synced = fs::read(dir.join("SYNCED")).unwrap();
+    let log = files(&dir, ".log").into_iter().max().unwrap();
+    let end = fs::read(&log).unwrap().len();
+    for _ in 0..count {
+        cluster.put(0, "large", &"x".repeat(10 * PAGE_BYTES)).await;
+    }
+    crash(&mut cluster, 0).await;
+    fs::write(dir.join("SYNCED"), synced).unwrap();
+    (cluster, log, end.next_multiple_of(PAGE_BYTES))
+}
+
+fn zero_page(file: &Path, start: usize) {
+    let mut bytes = fs::read(file).unwrap();
+    bytes[start..start + PAGE_BYTES].fill(0);
+    fs::write(file, bytes).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sole_member_starts_if_any_page_of_its_unsynced_write_is_missing() {
+    for (page, is_read_offline_first) in [(0, false), (4, true), (8, false)] {
+        let (mut cluster, log, start) = crashed_with_large_writes(1).await;
+        zero_page(&log, start + page * PAGE_BYTES);
+        if is_read_offline_first {
+            Recovery::open(&cluster.data_dir(0)).unwrap();
+        }
+        cluster.restart(0).await;
+        assert_eq!(cluster.read(0, "large").await, None);
+        cluster.put(0, "after", "1").await;
+        crash(&mut cluster, 0).await;
+        cluster.restart(0).await;
+        for key in ["old2", "after"] {
+            assert!(cluster.read(0, key).await.is_some(), "{key}, page {page}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_page_of_a_synced_write_is_refused_also_if_only_later_writes_show_the_sync() {
+    for count in [1, 3] {
+        let (cluster, log, start) = crashed_with_large_writes(count).await;
+        if count == 1 {
+            let dir = cluster.data_dir(0);
+            let synced = SyncCountFile::read(&dir).unwrap().unwrap();
+            SyncCountFile::open(&dir, synced + 1).unwrap();
+        }
+        zero_page(&log, start);
+        let before = fs::read(&log).unwrap();
+        let error = cluster.refused_restart(0).await;
+        assert!(error.to_string().contains("--accept-data-loss"), "{error}");
+        assert!(fs::read(&log).unwrap() == before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_does_not_take_a_member_with_a_new_id_for_one_of_another_cluster() {
+    let mut cluster = TestCluster::with_voters(3).await;
+    let leader = cluster.wait_for_leader().await;
+    let follower = (leader + 1) % 3;
+    let id = cluster.store(follower).node_id();
+    cluster.stop(follower).await;
+    change_files(&cluster.data_dir(follower), "CURRENT", Vec::clear);
+    cluster.restart(follower).await;
+    WAIT.until("the old member is replaced", async || {
+        let members = cluster.store(leader).probe_members().await;
+        let problem = &members.iter().find(|m| m.id == id).map(|m| &m.problem);
+        let is_expected = matches!(problem, None | Some(Some(MemberProblem::Rejoining)));
+        assert!(is_expected, "{problem:?}");
+        problem.is_none().then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

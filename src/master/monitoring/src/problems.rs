@@ -9,7 +9,8 @@ fn refuses(status: &MemberStatus) -> bool {
 /// What is wrong with a member, and what to do about it; `None` if it works.
 pub fn member_problem(status: &MemberStatus) -> Option<String> {
     let name = &status.member.name;
-    if !status.healthy && !refuses(status) {
+    let is_running = refuses(status) || status.problem == Some(MemberProblem::Rejoining);
+    if !status.healthy && !is_running {
         return Some(format!(
             "master {name} does not answer: start it, or remove it with `kontiki members remove {name}` and join another"
         ));
