@@ -239,6 +239,7 @@ impl Agent {
         let actions = memory.planner.plan(
             state.facts(&running),
             previous.as_ref(),
+            &state.dirs.other_versions(),
             &machine.status,
             now,
         );

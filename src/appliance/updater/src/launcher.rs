@@ -232,7 +232,7 @@ fn exec_staged(dirs: &UpdaterDirs, version: &str) -> io::Error {
     command.env(INSTALLED_VERSION, program_version());
     installed_program().map_or_else(
         |error| error,
-        |own| command.env(INSTALLED_PROGRAM, own).exec(),
+        |own| exec::replace_program(command.env(INSTALLED_PROGRAM, own)),
     )
 }
 
@@ -241,11 +241,7 @@ fn exec_staged(dirs: &UpdaterDirs, version: &str) -> io::Error {
 pub fn restart() -> io::Error {
     installed_program().map_or_else(
         |error| error,
-        |program| {
-            with_same_arguments(&program)
-                .env_remove(LAUNCHED_PID)
-                .exec()
-        },
+        |program| exec::replace_program(with_same_arguments(&program).env_remove(LAUNCHED_PID)),
     )
 }
 

@@ -259,11 +259,13 @@ impl AgentPlanner {
         }
     }
 
-    /// `previous` is the stored assignment from before a new release.
+    /// `previous` is the stored assignment from before a new release. `other_versions` are the
+    /// releases that the machine has beside the running one.
     pub fn plan<'a>(
         &mut self,
         running: Running<'_>,
         previous: Option<&Assignment>,
+        other_versions: &[String],
         status: &'a MachineStatus,
         now: Duration,
     ) -> Vec<AgentAction<'a>> {
@@ -282,9 +284,13 @@ impl AgentPlanner {
             {
                 actions.push(AgentAction::RemoveFailure);
             }
+            // A machine that was wiped finds the assignment of its earlier disk. The leader
+            // replaces that, and assigns the release again once it is staged.
+            let has_release =
+                assigned.version == running.program || other_versions.contains(&assigned.version);
             if assigned.has_same_effect(running.assignment) && assigned.version == running.program {
                 actions.extend(assigned.awaited_user.as_deref().map(AgentAction::AwaitUser));
-            } else if !running.is_on_trial && self.failure.is_none() {
+            } else if has_release && !running.is_on_trial && self.failure.is_none() {
                 actions.push(AgentAction::Consider(assigned));
             }
         }

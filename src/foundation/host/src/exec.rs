@@ -1,8 +1,20 @@
 //! What a process keeps when it replaces its program: its alarm and its children.
 
-use std::fs;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::{fs, io};
 
 use rustix::process::{Pid, WaitOptions, waitpid};
+
+/// Replaces the program of this process. If that fails, the process goes on as before.
+#[allow(unsafe_code, reason = "only libc has signal")]
+pub fn replace_program(command: &mut Command) -> io::Error {
+    let error = command.exec();
+    // `exec` has made SIGPIPE fatal for the new program, and a server would die of a closed socket.
+    // SAFETY: ignoring a signal installs no handler.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+    error
+}
 
 /// Has the kernel end this process after a number of seconds, whatever program it runs by then.
 /// 0 cancels that.
@@ -34,5 +46,23 @@ pub fn reap_inherited_children() {
         {
             tracing::warn!(%error, "a child of the earlier program will stay a zombie");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_process_survives_a_closed_pipe_after_a_missing_program() {
+        let error = replace_program(&mut Command::new("/nonexistent/kontiki"));
+        assert_eq!(error.kind(), io::ErrorKind::NotFound);
+        let (reader, mut writer) = io::pipe().unwrap();
+        drop(reader);
+        // More than the pipe holds: a child of another test can have the reader for a moment.
+        let error = writer.write_all(&vec![0; 1 << 20]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::BrokenPipe);
     }
 }

@@ -151,6 +151,8 @@ fn seeds_that_have_found_bugs_pass() {
     for seed in [
         250, 283, 647, 874, 987, 1280, 1436, 1804, 1917, 2614, 4476, 5140,
     ] {
-        assert_eq!(run(&mut World::new(seed, false)), Ok(()), "seed {seed}");
+        let mut world = World::new(seed, false);
+        world.wipes = false;
+        assert_eq!(run(&mut world), Ok(()), "seed {seed}");
     }
 }

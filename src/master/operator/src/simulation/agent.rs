@@ -19,11 +19,18 @@ use kontiki_updater::planner::{
 };
 
 use super::cas::Cas;
-use super::world::{Checked, Effect, OWN_OPTION, Power, Process, Stored, World};
+use super::world::{Checked, Disk, Effect, OWN_OPTION, Power, Process, Stored, World};
 use crate::machines::readiness;
 
 const NODE_GRACE_SECONDS: u64 = 40;
 const BOOT_TRIAL_SECONDS: u64 = 600;
+
+impl Disk {
+    fn other_versions(&self, running: &str) -> Vec<String> {
+        let releases = self.staged.iter().chain([&self.installed]);
+        releases.filter(|v| *v != running).cloned().collect()
+    }
+}
 
 impl World {
     /// Starts a node that is due, and ends a trial that has run out.
@@ -237,7 +244,8 @@ impl World {
             .extend(status.stage.iter().map(|s| s.version.clone()));
         let previous = disk.previous.as_ref().map(|p| &p.assignment);
         let now = Duration::from_secs(self.now - process.started_at);
-        for action in host.planner.plan(running, previous, status, now) {
+        let others = disk.other_versions(running.program);
+        for action in host.planner.plan(running, previous, &others, status, now) {
             match action {
                 AgentAction::AwaitUser(_) => {}
                 AgentAction::RemoveFailure => self.hosts[index].disk.failure = None,
@@ -333,7 +341,6 @@ impl World {
         };
         let mut certificate = MachineCertificate::default();
         certificate.certificate.ca_generation = host.issuer.facts.generation;
-        let releases = host.disk.staged.iter().chain([&host.disk.installed]);
         let mut report = Observed {
             role: Some(if host.is_master {
                 MachineRole::MasterWorker
@@ -343,10 +350,7 @@ impl World {
             system: if host.is_image { "image" } else { "host" }.into(),
             architecture: "amd64".into(),
             version: process.program.clone(),
-            other_versions: releases
-                .filter(|v| **v != process.program)
-                .cloned()
-                .collect(),
+            other_versions: host.disk.other_versions(&process.program),
             profile: process.running.assignment.profile.clone(),
             options: process.running.assignment.options.clone(),
             is_on_trial: host.disk.trial.is_some(),

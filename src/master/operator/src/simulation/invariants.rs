@@ -125,6 +125,11 @@ impl World {
     /// After a machine has stopped for an assignment.
     pub(super) fn check_restart(&self, index: usize, from: &str, to: &str) -> Checked {
         let host = &self.hosts[index];
+        ensure!(
+            from == to || host.disk.installed == to || host.disk.staged.contains(to),
+            "{} restarts for {to}, which it does not have",
+            host.name
+        );
         let is_upgrade = is_older(from, to) && is_older(&self.store.record.current.version, to);
         ensure!(
             !is_upgrade || host.lie.is_some() || self.history.asked_versions.contains(to),

@@ -49,6 +49,7 @@ enum Operation {
     DiskPressure,
     FailingEvictions,
     Lie,
+    Wipe,
 }
 
 /// Operations that are seldom possible weigh more.
@@ -79,14 +80,17 @@ const WEIGHTS: &[(Operation, u32)] = &[
     (Operation::DiskPressure, 1),
     (Operation::FailingEvictions, 1),
     (Operation::Lie, 3),
+    // It stays the last: see `World::wipes`.
+    (Operation::Wipe, 2),
 ];
 
 impl World {
     /// Draws operations until one is possible.
     pub(super) fn operate(&mut self) -> Checked {
         self.changed_at = self.now;
+        let weights = &WEIGHTS[..WEIGHTS.len() - usize::from(!self.wipes)];
         loop {
-            let (operation, _) = *WEIGHTS.choose_weighted(&mut self.rng, |w| w.1).unwrap();
+            let (operation, _) = *weights.choose_weighted(&mut self.rng, |w| w.1).unwrap();
             let index = self.pick(&self.living());
             if self.attempt(operation, index)? {
                 self.count(format_args!("operation: {operation:?}"));
@@ -188,6 +192,7 @@ impl World {
             }
             Operation::DeleteWithoutIntent => self.delete_machine(index),
             _ if !self.is_dispensable(index) => return Ok(false),
+            Operation::Wipe => return self.wipe(index),
             Operation::Remove => self.remove(index),
             Operation::Loss | Operation::Replace => {
                 self.disturb(60);
@@ -216,6 +221,32 @@ impl World {
                 && !self.history.asked_removals.contains(&self.hosts[**m].name)
         };
         members.iter().filter(stays).count() > members.len() / 2
+    }
+
+    /// `kontiki reset`, and a join under the same name with the installed program. The Machine
+    /// stays, with its assignment.
+    pub(super) fn wipe(&mut self, index: usize) -> Checked<bool> {
+        let host = &self.hosts[index];
+        let is_refused = self.history.asked_removals.contains(&host.name)
+            || host.is_master && is_older(&host.disk.installed, &self.store.record.finalized);
+        let others = self.store.members.iter().filter(|m| **m != index);
+        let others = Vec::from_iter(others.filter(|m| self.is_connected(**m)).copied());
+        if is_refused || others.len() <= self.store.members.len() / 2 {
+            return Ok(false);
+        }
+        self.disturb(60);
+        self.stop(index, Power::From(self.now));
+        let cas = self.hosts[self.leader.unwrap_or(others[0])].cas.clone();
+        let host = &mut self.hosts[index];
+        host.disk = Disk {
+            installed: host.disk.installed.clone(),
+            ..Disk::default()
+        };
+        host.crashes = 0;
+        host.issuer = cas.clone();
+        host.cas = cas;
+        self.start(index)?;
+        self.run_agent(index).map(|()| true)
     }
 
     fn join(&mut self, is_master: bool) -> Checked {

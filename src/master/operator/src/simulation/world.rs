@@ -219,6 +219,8 @@ pub(super) struct World {
     pub(super) history: History,
     /// The leader's caches get only its own writes until then.
     pub(super) stale_until: u64,
+    /// Whether machines are wiped. Seeds that have found bugs without that keep their history.
+    pub(super) wipes: bool,
     /// The number of writes after which the leader crashes.
     pub(super) writes_until_crash: Option<u32>,
     /// Time passes in short steps after this.
@@ -255,6 +257,7 @@ impl World {
             term: None,
             snapshots: Vec::new(),
             history: History::default(),
+            wipes: true,
             stale_until: 0,
             writes_until_crash: None,
             changed_at: 0,

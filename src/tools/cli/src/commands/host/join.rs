@@ -127,8 +127,8 @@ fn hide_token(token: &str) {
         command
             .arg0(&arguments[0])
             .args(&arguments[1..])
-            .env("KONTIKI_TOKEN", token)
-            .exec()
+            .env("KONTIKI_TOKEN", token);
+        kontiki_host::exec::replace_program(&mut command)
     });
     let (Ok(error) | Err(error)) = error;
     output::print_error(&format!(
