@@ -271,9 +271,9 @@ impl<'a> Administrator<'a> {
             self.until(line, || {
                 let result = self.kontiki(line);
                 let found = self.kubectl("get clusterconfig/cluster -o jsonpath={.status.ca.generation}/{.status.ca.phase}/{.status.ca.failure}")?;
-                // A retirement whose answer was lost cannot be asked for again.
+                // A step whose answer was lost cannot be asked for again.
                 match result {
-                    Err(e) if step != Step::RetireCa || found != state => bail!("{found}: {e:#}"),
+                    Err(e) if found != state => bail!("{found}: {e:#}"),
                     _ => Ok(found),
                 }
             })

@@ -118,8 +118,9 @@ pub(super) fn advance_rotation(cluster: &Cluster<'_>) -> Result<Completion> {
     const IN_USE: &str = "the old CA is still used by";
     // The answer to an earlier attempt was lost.
     const RETIRED: &str = "there is no old CA to retire";
+    const ROTATED: &str = "no CA was replaced";
     if !has_old_ca(cluster)? {
-        return cluster.follow("certs rotate-ca", &[]);
+        return cluster.follow("certs rotate-ca", &[ROTATED]);
     }
     // A rotation that was interrupted has not done that.
     retry("the kubeconfig is renewed", || {

@@ -55,6 +55,7 @@ fn a_dead_webhook_and_a_policy_that_refuses_all_block_no_repair() -> Result<()> 
     ] {
         admin.kontiki(line)?;
     }
+    refused(admin.kontiki("certs rotate-ca"), "no CA was replaced")?;
     admin.kontiki("certs rotate-ca --retire --force --yes")?;
     // It fails the check `PodStart`. The policy still refuses all.
     wait::until("the webhook is deleted", DEADLINE, || {

@@ -283,11 +283,18 @@ async fn rotate(args: &RotateArgs, out: &mut dyn Write) -> Result<()> {
         return Ok(writeln!(out, "The old CA is retired.")?);
     }
     if !args.stolen {
+        let before = upgrade::config(access).await?.status.ca;
+        // Also without a new CA, it renews the kubeconfig that an interrupted command has left.
         let ca = switch(access, false, out).await?;
-        return Inventory::read(access)
+        Inventory::read(access)
             .await
             .context("the CAs were rotated, but the users of the old one cannot be listed")?
-            .print_users_of_old_ca(&ca, out);
+            .print_users_of_old_ca(&ca, out)?;
+        ensure!(
+            ca.generation > before.generation || before.is_rotating || before.failure.is_some(),
+            "no CA was replaced, because the last rotation is not retired: run `kontiki certs rotate-ca --retire`, and then this command again"
+        );
+        return Ok(());
     }
     ensure!(
         kubeconfig::own_certificate(access)?
