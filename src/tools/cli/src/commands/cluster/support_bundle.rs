@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use futures::StreamExt;
 use kontiki_api::catalogue;
 use kontiki_api::object::name;
 use kontiki_client::RestClient;
@@ -109,7 +110,12 @@ impl Contents {
 
     /// Returns the answer, or records that it is missing.
     async fn fetch(&mut self, client: &RestClient, path: &str) -> Option<String> {
-        match doctor::get_bounded(client, path, ANSWER_BYTES_MAX).await {
+        let answer = doctor::get_bounded(client, path, ANSWER_BYTES_MAX).await;
+        self.text_of(path, answer)
+    }
+
+    fn text_of(&mut self, path: &str, answer: Result<Vec<u8>>) -> Option<String> {
+        match answer {
             Ok(body) => Some(String::from_utf8_lossy(&body).into_owned()),
             Err(e) => {
                 self.missing.push(format!("{path}: {e:#}"));
@@ -210,12 +216,7 @@ async fn collect_cluster(client: &RestClient, contents: &mut Contents) -> Result
         }
         Err(e) => contents.missing.push(format!("{e:#}")),
     }
-    for node in nodes {
-        let path = format!("/api/v1/nodes/{node}/proxy/metrics");
-        if let Some(text) = contents.fetch(client, &path).await {
-            contents.add_machine(&format!("machines/{node}"), [("kubelet-metrics.txt", text)]);
-        }
-    }
+    collect_kubelet_metrics(client, nodes, contents).await;
     if let Some(text) = contents.fetch(client, "/readyz?verbose").await {
         let text = text
             .lines()
@@ -235,6 +236,20 @@ async fn collect_cluster(client: &RestClient, contents: &mut Contents) -> Result
         Err(e) => contents.missing.push(format!("the checks: {e:#}")),
     }
     Ok(())
+}
+
+async fn collect_kubelet_metrics(client: &RestClient, nodes: Vec<String>, contents: &mut Contents) {
+    let answers = futures::stream::iter(nodes).map(async |node| {
+        let path = format!("/api/v1/nodes/{node}/proxy/metrics");
+        let answer = doctor::get_bounded(client, &path, ANSWER_BYTES_MAX).await;
+        (node, path, answer)
+    });
+    let mut answers = answers.buffer_unordered(doctor::CONCURRENT_MACHINES_MAX);
+    while let Some((node, path, answer)) = answers.next().await {
+        if let Some(text) = contents.text_of(&path, answer) {
+            contents.add_machine(&format!("machines/{node}"), [("kubelet-metrics.txt", text)]);
+        }
+    }
 }
 
 fn write_archive(args: &SupportBundleCommand, contents: Contents) -> Result<()> {

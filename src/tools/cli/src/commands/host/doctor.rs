@@ -22,7 +22,7 @@ use crate::program::{Command, Program, block_on};
 use crate::report::{OutputFormat, ProblemFound};
 use crate::{output, raw};
 
-const CONCURRENT_MACHINES_MAX: usize = 16;
+pub(crate) const CONCURRENT_MACHINES_MAX: usize = 16;
 const CHECKS_BYTES_MAX: usize = 256 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 
