@@ -23,6 +23,10 @@ use super::reduction::Reduction;
 use forms::{FormId, Forms};
 use kontiki_registry::{SharedStrategy, Strategy};
 
+/// Larger protobuf messages are encoded for each use. They are mostly bytes, which encode quickly,
+/// and one list would double the memory of a cluster's Helm releases.
+const KEPT_PROTOBUF_BYTES_MAX: usize = 16 << 10;
+
 /// A cached object.
 #[derive(Debug)]
 pub(crate) struct Entry {
@@ -256,7 +260,7 @@ impl Entry {
 
     /// The object as a protobuf message without an envelope. It is kept from its first use until
     /// the object changes, because each client in Go lists the same objects. That of a compressed
-    /// object is not kept.
+    /// or large object is not kept.
     pub(crate) fn protobuf_message(
         &self,
         stored_as: &Resource,
@@ -265,10 +269,11 @@ impl Entry {
             return Ok(Cow::Borrowed(message));
         }
         let message = encode_message(&stored_as.api_version(), stored_as.kind, &self.decode())?;
-        Ok(match self.layout.dictionary {
-            Some(_) => Cow::Owned(message),
-            None => Cow::Borrowed(self.protobuf_message.get_or_init(|| message.into())),
-        })
+        if self.layout.dictionary.is_some() || message.len() > KEPT_PROTOBUF_BYTES_MAX {
+            return Ok(Cow::Owned(message));
+        }
+        let kept = self.protobuf_message.get_or_init(|| message.into());
+        Ok(Cow::Borrowed(kept))
     }
 
     /// The length of [`Entry::protobuf_message`], which a list has to announce.
@@ -310,5 +315,29 @@ impl Labels for Entry {
     fn label(&self, key: &str) -> Option<&str> {
         let index = self.labels.binary_search_by(|(k, _)| (**k).cmp(key));
         index.ok().map(|i| &*self.labels[i].1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_api::catalogue::known;
+    use kontiki_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_small_object_keeps_its_protobuf_message() {
+        let strategy = kontiki_registry::strategy("", "secrets");
+        let format = EntryFormat::new(SharedStrategy::BuiltIn(strategy), None);
+        for (bytes, is_kept) in [(1000, true), (100_000, false)] {
+            let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "a"},
+                "data": {"release": "A".repeat(bytes)}});
+            let served = ServedJson::new(&stored::encode(&secret), 1).unwrap();
+            let entry = Entry::new("ns/a", 1, served, (&format, None)).unwrap();
+            let length = entry.protobuf_len(known::secrets()).unwrap();
+            let message = entry.protobuf_message(known::secrets()).unwrap();
+            assert_eq!(message.len(), length);
+            assert_eq!(entry.protobuf_message.get().is_some(), is_kept);
+        }
     }
 }
