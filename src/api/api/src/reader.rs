@@ -65,6 +65,21 @@ pub trait ObjectReader: Send + Sync {
         });
         found
     }
+    /// Whether a Service other than the one with this namespace and name holds an address or a
+    /// port. `keys_of` returns those of a Service. The API server has an index for it.
+    fn is_allocated_to_other_service(
+        &self,
+        key: &str,
+        own: (&str, &str),
+        keys_of: fn(&Value) -> Vec<String>,
+    ) -> bool {
+        let mut is_found = false;
+        self.for_each("", "services", &mut |service| {
+            is_found |= (object::namespace(service), object::name(service)) != own
+                && keys_of(service).iter().any(|held| held == key);
+        });
+        is_found
+    }
     /// The range of node ports for Services.
     fn node_port_range(&self) -> RangeInclusive<i64> {
         30000..=32767

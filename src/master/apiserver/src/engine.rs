@@ -530,6 +530,15 @@ impl ObjectReader for Engine {
         self.kinds.pod_ranges.node_with(address)
     }
 
+    fn is_allocated_to_other_service(
+        &self,
+        key: &str,
+        own: (&str, &str),
+        _: fn(&Value) -> Vec<String>,
+    ) -> bool {
+        self.kinds.service_allocations.is_held_by_other(key, own)
+    }
+
     fn node_port_range(&self) -> std::ops::RangeInclusive<i64> {
         i64::from(self.node_ports.0)..=i64::from(self.node_ports.1)
     }

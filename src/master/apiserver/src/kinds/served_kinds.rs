@@ -14,8 +14,8 @@ use crate::admission::AdmissionPolicies;
 use crate::admission::webhook::WebhookConfigurations;
 use crate::kinds::api_services::ApiServices;
 use crate::kinds::custom_kinds::{CustomKinds, DefinitionFollower};
+use crate::kinds::indexes::ValueIndex;
 use crate::kinds::kind::{Kind, built_in_resources};
-use crate::kinds::pod_range_index::PodRangeIndex;
 use crate::kinds::rbac_follower;
 use crate::storage::cache::{Cache, CacheFilter, CacheFollower};
 
@@ -35,7 +35,8 @@ pub(crate) struct ServedKinds {
     built_in: Vec<BuiltInKinds>,
     custom_kinds: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
-    pub(crate) pod_ranges: PodRangeIndex,
+    pub(crate) pod_ranges: ValueIndex<ipnet::IpNet>,
+    pub(crate) service_allocations: ValueIndex<String>,
 }
 
 impl ServedKinds {
@@ -49,20 +50,25 @@ impl ServedKinds {
     ) -> ServedKinds {
         let custom = Arc::new(CustomKinds::default());
         let api_services = Arc::new(ApiServices::default());
-        let pod_ranges = PodRangeIndex::default();
+        let pod_ranges = ValueIndex::of_pod_ranges();
+        let service_allocations = ValueIndex::of_service_allocations();
         // A follower receives every change of a watch cache, and keeps state that is derived from
         // its objects up to date.
         let follower = |r: &Resource| -> Option<Box<dyn CacheFollower>> {
             if (r.group, r.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
                 return Some(Box::new(DefinitionFollower(custom.clone())));
             }
-            if (r.group, r.plural) == ("", "nodes") {
-                return Some(Box::new(pod_ranges.clone()));
-            }
             rbac_follower::follower(rbac, r.group, r.plural)
                 .or_else(|| webhooks.cache_follower(r.group, r.plural))
                 .or_else(|| policies.cache_follower(r.group, r.plural))
                 .or_else(|| api_services.cache_follower(r.group, r.plural))
+        };
+        let index = |r: &Resource| -> Option<Box<dyn CacheFollower>> {
+            match (r.group, r.plural) {
+                ("", "nodes") => Some(Box::new(pod_ranges.clone())),
+                ("", "services") => Some(Box::new(service_allocations.clone())),
+                _ => None,
+            }
         };
         let mut caches: FxHashMap<String, Arc<Cache>> = FxHashMap::default();
         let mut built_in =
@@ -73,7 +79,8 @@ impl ServedKinds {
             let prefix = keys::resource_prefix(storage.group, storage.plural);
             let cache = caches.entry(prefix.clone()).or_insert_with(|| {
                 let strategy = SharedStrategy::BuiltIn(strategy_of(storage));
-                Arc::new(Cache::new(prefix, strategy).with_follower(follower(storage)))
+                let cache = Cache::new(prefix, strategy).with_follower(follower(storage));
+                Arc::new(cache.with_follower(index(storage)))
             });
             for (kubernetes, kinds) in KubernetesVersion::all().zip(&mut built_in) {
                 let kind = Arc::new(Kind {
@@ -92,6 +99,7 @@ impl ServedKinds {
         }
         ServedKinds {
             pod_ranges,
+            service_allocations,
             built_in,
             version,
             custom_kinds: custom,

@@ -94,7 +94,7 @@ pub(crate) enum WatchStart {
 pub(crate) struct Cache {
     prefix: String,
     entry_format: RwLock<EntryFormat>,
-    follower: Option<Box<dyn CacheFollower>>,
+    followers: Vec<Box<dyn CacheFollower>>,
     inner: RwLock<CacheContents>,
 }
 
@@ -125,7 +125,7 @@ impl Cache {
         Cache {
             prefix,
             entry_format: RwLock::new(EntryFormat::new(strategy, None)),
-            follower: None,
+            followers: Vec::new(),
             inner: RwLock::default(),
         }
     }
@@ -146,7 +146,7 @@ impl Cache {
 
     /// Attaches a [`CacheFollower`] that is notified of every change.
     pub(crate) fn with_follower(mut self, follower: Option<Box<dyn CacheFollower>>) -> Cache {
-        self.follower = follower;
+        self.followers.extend(follower);
         self
     }
 
@@ -206,7 +206,7 @@ impl Cache {
     pub(crate) fn load(&self, entries: BTreeMap<Box<str>, Arc<Entry>>, revision: u64) {
         let newest = entries.values().map(|e| e.revision).max().unwrap_or(0);
         let by_node = NodeIndex::new(entries.values(), revision);
-        if let Some(f) = &self.follower {
+        for f in &self.followers {
             f.on_reload(&mut entries.values().map(|e| &**e));
         }
         let mut inner = self.inner.write();
@@ -352,7 +352,7 @@ impl Cache {
             },
         };
         let event = Arc::new(event);
-        if let Some(f) = &self.follower {
+        for f in &self.followers {
             f.on_change(object_key, event.new.as_deref());
         }
         let mut inner = self.inner.write();

@@ -5,11 +5,9 @@
 //! store lets only one object hold each key. If two masters allocate the same value, the write of
 //! one of them is refused, and that master allocates again.
 
-use std::collections::HashSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kontiki_api::object::{name, namespace};
 use kontiki_base::{HasIpFamily, ip};
 use kontiki_json::{Value, json};
 use kontiki_model::core_v1::{Service, ServiceSpec, ServiceType};
@@ -24,12 +22,6 @@ use super::{
 };
 use crate::strategy::Context;
 use crate::validation::Errors;
-
-/// The addresses and ports of other Services.
-struct AllocatedIpsAndPorts {
-    ips: HashSet<IpAddr>,
-    ports: HashSet<i64>,
-}
 
 /// Allocates missing addresses and ports. Returns errors for requested values that are not
 /// available.
@@ -59,29 +51,18 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
         "" => cx.namespace,
         ns => ns,
     };
-    let mut allocated = AllocatedIpsAndPorts {
-        ips: HashSet::new(),
-        ports: HashSet::new(),
+    let own = [own_namespace, metadata.name().get()].map(str::to_owned);
+    let is_taken = |key: String| {
+        cx.objects
+            .is_allocated_to_other_service(&key, (&own[0], &own[1]), allocation_keys)
     };
-    cx.objects.for_each("", "services", &mut |s| {
-        if name(s) != metadata.name().get() || namespace(s) != own_namespace {
-            allocated.add(s);
-        }
-    });
     let mut spec = service.spec();
-    allocate_cluster_ips(cx, &mut errors, &mut spec, &ranges, &allocated, old_spec);
+    let is_ip_taken = |ip| is_taken(ip_key(ip));
+    allocate_cluster_ips(cx, &mut errors, &mut spec, &ranges, &is_ip_taken, old_spec);
     if errors.is_empty() {
-        errors = node_ports::allocate(cx, &mut spec, old_spec, allocated.ports);
+        errors = node_ports::allocate(cx, &mut spec, old_spec, &|port| is_taken(port_key(port)));
     }
     errors
-}
-
-impl AllocatedIpsAndPorts {
-    fn add(&mut self, service: &Value) {
-        self.ips.extend(ips_of(service));
-        self.ports
-            .extend(node_ports::all_node_ports(spec_of(service)));
-    }
 }
 
 fn ips_of(service: &Value) -> impl Iterator<Item = IpAddr> {
@@ -93,11 +74,18 @@ fn ips_of(service: &Value) -> impl Iterator<Item = IpAddr> {
 
 /// The cluster IPs and node ports, which no other Service may have.
 pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
-    let ips = ips_of(service).map(|ip| format!("ip/{ip}"));
-    // One key covers a port in all protocols. It has `TCP` in its name so that the keys in existing
-    // stores stay valid.
-    let ports = node_ports::all_node_ports(spec_of(service)).map(|n| format!("port/TCP/{n}"));
-    ips.chain(ports).collect()
+    let ports = node_ports::all_node_ports(spec_of(service)).map(port_key);
+    ips_of(service).map(ip_key).chain(ports).collect()
+}
+
+fn ip_key(ip: IpAddr) -> String {
+    format!("ip/{ip}")
+}
+
+/// One key covers a port in all protocols. It has `TCP` in its name so that the keys in existing
+/// stores stay valid.
+fn port_key(port: i64) -> String {
+    format!("port/TCP/{port}")
 }
 
 /// Whether the fields are equal on which the validity of cluster IPs and families depends.
@@ -131,7 +119,7 @@ fn allocate_cluster_ips(
     errors: &mut Errors,
     spec: &mut FieldMut<'_, ServiceSpec>,
     ranges: &[IpNet],
-    allocated: &AllocatedIpsAndPorts,
+    is_taken: &dyn Fn(IpAddr) -> bool,
     old_spec: Field<'_, ServiceSpec>,
 ) {
     if is_headless(spec.read()) {
@@ -142,8 +130,7 @@ fn allocate_cluster_ips(
             cx.objects
                 .get("networking.k8s.io", "ipaddresses", "", &ip.to_string())
         };
-        !allocated.ips.contains(&ip)
-            && !object().is_some_and(|o| ipaddress_reserves_its_address(&o))
+        !is_taken(ip) && !object().is_some_and(|o| ipaddress_reserves_its_address(&o))
     };
     let requested = spec.read().cluster_ips();
     // Validation refuses other addresses in the places of the old ones.

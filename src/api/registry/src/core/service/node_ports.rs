@@ -63,24 +63,25 @@ pub(super) fn are_allocated(
         }
 }
 
-/// Allocates the requested and the missing node ports, and returns the first error. `allocated` has
-/// the ports of other Services. Ports that the type does not allow are left to the validation.
+/// Allocates the requested and the missing node ports, and returns the first error. `is_taken` is
+/// true for the ports of other Services. Ports that the type does not allow are left to the
+/// validation.
 pub(super) fn allocate(
     cx: &Context<'_>,
     spec: &mut FieldMut<'_, ServiceSpec>,
     old: Field<'_, ServiceSpec>,
-    allocated: HashSet<i64>,
+    is_taken: &dyn Fn(i64) -> bool,
 ) -> Errors {
     if !spec.read().type_().is(ServiceType::NodePort) && !is_load_balancer(spec.read()) {
         return Errors::new();
     }
     let mut allocator = Allocator {
         cx,
-        allocated,
+        is_taken,
+        allocated: all_node_ports(old).collect(),
         last_dry_run_port: (cx.dry_run && !old.is_set()).then_some(DRY_RUN_PORT_BASE),
         errors: Errors::new(),
     };
-    allocator.allocated.extend(all_node_ports(old));
     // Requested ports come first, so that no random port takes their place.
     let mut own_ports: HashSet<i64> = traffic_ports(old).collect();
     let mut by_service_port = HashMap::new();
@@ -133,12 +134,19 @@ pub(super) fn allocate(
 /// Allocates the node ports of one request.
 struct Allocator<'a> {
     cx: &'a Context<'a>,
+    is_taken: &'a dyn Fn(i64) -> bool,
+    /// The ports of this Service.
     allocated: HashSet<i64>,
     last_dry_run_port: Option<i64>,
     errors: Errors,
 }
 
 impl Allocator<'_> {
+    /// Allocates a port if it is free.
+    fn take(&mut self, port: i64) -> bool {
+        !(self.is_taken)(port) && self.allocated.insert(port)
+    }
+
     /// Allocates a requested port, or records an error.
     fn allocate_requested(&mut self, field: Field<'_, i64>) {
         let port = field.get();
@@ -149,7 +157,7 @@ impl Allocator<'_> {
                 "provided port is not in the valid range. The range of valid ports is {from}-{to}"
             );
             self.errors.invalid(field, why);
-        } else if !self.allocated.insert(port) {
+        } else if !self.take(port) {
             let why = "provided port is already allocated";
             self.errors.invalid(field, why);
         }
@@ -171,7 +179,7 @@ impl Allocator<'_> {
         let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
         let from = rand::rng().random_range(dynamic..=high);
         let mut candidates = (from..=high).chain(dynamic..from).chain(low..dynamic);
-        let port = candidates.find(|n| self.allocated.insert(*n));
+        let port = candidates.find(|n| self.take(*n));
         if port.is_none() {
             let why = "failed to allocate a nodePort: range is full";
             self.errors.invalid(field, why);
@@ -224,14 +232,14 @@ mod tests {
         json!({"type": "NodePort", "ports": ports.iter().map(port).collect::<Value>()})
     }
 
-    fn allocate_in(spec: &mut Value, old: Option<&Value>, taken: HashSet<i64>) -> Errors {
+    fn allocate_in(spec: &mut Value, old: Option<&Value>, taken: &HashSet<i64>) -> Errors {
         let mut service = json!({"spec": spec});
         let old = old.map_or(Field::unset(), Field::root);
         let errors = allocate(
             &empty_cluster_context(),
             &mut Service::of_mut(&mut service).spec(),
             old,
-            taken,
+            &|port| taken.contains(&port),
         );
         *spec = service["spec"].take();
         errors
@@ -240,7 +248,7 @@ mod tests {
     #[test]
     fn a_port_belongs_to_one_service_in_all_protocols() {
         let (tcp, mut udp) = (spec(&[(53, "TCP", 30053)]), spec(&[(53, "UDP", 30053)]));
-        let errors = allocate_in(&mut udp, None, all_node_ports(Field::root(&tcp)).collect());
+        let errors = allocate_in(&mut udp, None, &all_node_ports(Field::root(&tcp)).collect());
         assert_eq!(error_paths(&errors), ["spec.ports[0].nodePort"]);
         assert_eq!(
             allocation_keys(&json!({"spec": tcp})),
@@ -252,7 +260,7 @@ mod tests {
     fn the_protocols_of_a_port_share_a_node_port() {
         for (first, second) in [(0, 0), (0, 30053), (30053, 0), (30053, 30053)] {
             let mut dns = spec(&[(53, "TCP", first), (53, "UDP", second), (80, "TCP", 0)]);
-            assert_eq!(allocate_in(&mut dns, None, HashSet::new()), []);
+            assert_eq!(allocate_in(&mut dns, None, &HashSet::new()), []);
             let ports: Vec<i64> = all_node_ports(Field::root(&dns)).collect();
             assert!(ports[0] == ports[1] && ports[1] != ports[2], "{ports:?}");
         }
@@ -262,7 +270,7 @@ mod tests {
     fn a_random_port_is_never_a_requested_one() {
         let mut new = spec(&[(80, "TCP", 0), (81, "TCP", 32767)]);
         let taken = (30001..32767).collect();
-        assert_eq!(allocate_in(&mut new, None, taken), []);
+        assert_eq!(allocate_in(&mut new, None, &taken), []);
         assert_eq!(
             all_node_ports(Field::root(&new)).collect::<Vec<_>>(),
             [30000, 32767]
@@ -273,7 +281,7 @@ mod tests {
     fn an_update_keeps_ports_that_would_be_refused_now() {
         let old = spec(&[(53, "UDP", 30053), (80, "TCP", 80)]);
         let mut new = spec(&[(53, "UDP", 30053), (80, "TCP", 80), (81, "TCP", 0)]);
-        assert_eq!(allocate_in(&mut new, Some(&old), [30053].into()), []);
+        assert_eq!(allocate_in(&mut new, Some(&old), &[30053].into()), []);
     }
 
     #[test]
@@ -287,9 +295,9 @@ mod tests {
             are_allocated(Field::root(&old), Field::root(&old))
                 && !are_allocated(Field::root(&new), Field::root(&old))
         );
-        let updated = allocate_in(&mut new, Some(&old), HashSet::new());
+        let updated = allocate_in(&mut new, Some(&old), &HashSet::new());
         assert_eq!(error_paths(&updated), ["spec.ports[0].nodePort"]);
-        let created = allocate_in(&mut new, None, HashSet::new());
+        let created = allocate_in(&mut new, None, &HashSet::new());
         assert_eq!(error_paths(&created), ["spec.healthCheckNodePort"]);
     }
 
