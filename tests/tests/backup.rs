@@ -544,3 +544,30 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
     second.kubectl(&["-n", "shop", "get", "configmap", "after"])?;
     Ok(())
 }
+
+#[test]
+fn snapshots_and_a_recovery_need_no_network() -> Result<()> {
+    let program = process::kontiki_path()?;
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&program, 1)?;
+    master.start(&["server"])?;
+    let token = create_test_objects(&master)?;
+    master.stop()?;
+    let path = |name| master.path(name).display().to_string();
+    let (file, program) = (path("saved.snapshot"), program.display());
+    let dirs = process::DIRECTORY_OPTIONS.map(|(option, dir)| format!("{option} {}", path(dir)));
+    for (command, expected) in [
+        (format!("snapshot save --offline {file}"), "saved.snapshot"),
+        (format!("snapshot verify {file}"), "revision"),
+        (format!("snapshot export {file} configmaps"), "apple"),
+        ("recover".to_owned(), "is now the only member"),
+    ] {
+        let line = format!("--net {program} {command} {}", dirs.join(" "));
+        let output = process::run("unshare", &Vec::from_iter(line.split(' ')))?;
+        ensure!(output.contains(expected), "{command}: {output}");
+    }
+    master.start(&["server"])?;
+    master.wait_members(&["m1 voter"])?;
+    check_test_objects(&master, &token)?;
+    check_endpoints(&master, &address(1))
+}

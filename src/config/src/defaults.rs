@@ -46,6 +46,14 @@ impl HostFacts {
         }
     }
 
+    /// With the addresses of [`HostFacts::any`] if this host has none.
+    pub fn or_any_address(mut self) -> HostFacts {
+        if self.addresses.is_empty() {
+            self.addresses = HostFacts::any().addresses;
+        }
+        self
+    }
+
     /// A host for tests, named `Raft-1` and with the address 192.0.2.1.
     pub fn fake() -> HostFacts {
         HostFacts {

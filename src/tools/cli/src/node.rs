@@ -67,7 +67,7 @@ impl NodeArgs {
     }
 
     /// The flags of the command, else what the cluster has assigned to the node, else the file.
-    fn layers(&self) -> Result<Layers> {
+    pub(crate) fn layers(&self) -> Result<Layers> {
         let (local, dirs) = self.begin()?;
         let Some(applied) = Applied::read(&dirs) else {
             return Ok(local);
@@ -88,6 +88,13 @@ impl NodeArgs {
             &layers,
             &host_facts::read_for(&layers).await,
         )?)
+    }
+
+    /// Like [`NodeArgs::config`], for commands that also work on a machine without a network.
+    pub(crate) async fn offline_config(&self) -> Result<KontikiConfig> {
+        let layers = self.layers()?;
+        let host = host_facts::read_for(&layers).await;
+        Ok(KontikiConfig::resolve(&layers, &host.or_any_address())?)
     }
 
     /// Like [`NodeArgs::config`], with the address ranges of the node's cluster, which identify the

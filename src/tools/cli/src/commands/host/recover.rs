@@ -4,8 +4,9 @@
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
+use kontiki_config::HostFacts;
 use kontiki_config::flags::show;
-use kontiki_installation::{KontikiConfig, RunDirLock, config};
+use kontiki_installation::{KontikiConfig, RunDirLock, config, host_facts};
 use kontiki_membership::DiskState;
 use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, MemberRole};
@@ -35,7 +36,9 @@ impl Command for RecoverCommand {
 
     fn run(self, _: &Program) -> Result<()> {
         block_on(async {
-            let (_, config) = self.node.config_with_cluster_defaults().await?;
+            let layers = self.node.layers()?;
+            let host = host_facts::read_for(&layers).await;
+            let config = config::resolve(&layers, None, &host.or_any_address())?;
             let _lock = RunDirLock::acquire(&config.run_dir)?;
             recover(&self, &config).await
         })
@@ -99,10 +102,16 @@ async fn recover(args: &RecoverCommand, config: &KontikiConfig) -> Result<()> {
         .updater_dirs()
         .add_pending_epoch(PendingEpoch::default());
     pending.context("the data directory is unchanged")?;
-    let member = Member::new(
-        config.node.name.clone(),
-        config.peer_socket_address().to_string(),
-    );
+    // Without a network it keeps its address. A start announces another one.
+    let is_offline = HostFacts::any()
+        .addresses
+        .contains(&config.store.peer_address);
+    let mut members = recovery.members().into_iter();
+    let address = match members.find(|(id, ..)| *id == recovery.node_id()) {
+        Some((_, own, _)) if is_offline => own.address,
+        _ => config.peer_socket_address().to_string(),
+    };
+    let member = Member::new(config.node.name.clone(), address);
     let recovered = tokio::task::spawn_blocking(move || recovery.run(member))
         .await?
         .context("the data directory is unchanged")?;

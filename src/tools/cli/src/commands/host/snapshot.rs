@@ -170,14 +170,14 @@ impl Command for SnapshotCommand {
 
 async fn run(command: SnapshotCommand) -> Result<()> {
     match command {
-        SnapshotCommand::Save(save) => self::save(&save, &save.node.config().await?).await,
+        SnapshotCommand::Save(save) => self::save(&save, &save.node.offline_config().await?).await,
         SnapshotCommand::List(args) => list::list(&args).await,
         SnapshotCommand::Verify { source, format } => {
-            let config = source.node().config().await?;
+            let config = source.node().offline_config().await?;
             verify(&source, &config, format).await
         }
         SnapshotCommand::Export(export) => {
-            let config = export.source.node().config().await?;
+            let config = export.source.node().offline_config().await?;
             self::export(export, &config).await
         }
         SnapshotCommand::RecoveryFile(r) => {

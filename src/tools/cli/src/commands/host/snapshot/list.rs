@@ -90,7 +90,7 @@ pub(super) async fn list(args: &SnapshotListArgs) -> Result<()> {
     let (snapshots, problems, place) = if has_destination || is_own {
         let remedy =
             "name a cluster with --kubeconfig, or a directory or bucket with --backups-destination";
-        let config = args.node.config().await?;
+        let config = args.node.offline_config().await?;
         let destination = super::open_destination(&config, remedy)?;
         let admin_kubeconfig = config.config_dir.join("admin.kubeconfig");
         let snapshots = match has_destination {
