@@ -323,3 +323,24 @@ fn a_removed_master_does_not_return_with_its_old_keys() -> Result<()> {
     m2.start(&as_strs(&join_args(&m1, "server")?))?;
     m1.wait_members(&["m1 voter", "m2 learner"])
 }
+
+#[test]
+fn the_leader_of_two_masters_leaves_when_its_machine_is_deleted() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let program = process::kontiki_path()?;
+    let (mut m1, mut m2) = (TestMaster::new(&program, 1)?, TestMaster::new(&program, 2)?);
+    m1.start(&["server", "--controllers", "*"])?;
+    let join = join_args(&m1, "server")?;
+    m2.start(&[&as_strs(&join)[..], &["--controllers", "*"]].concat())?;
+    m1.wait_members(&["m1 voter", "m2 learner"])?;
+    let finalizers = ["get", "machine", "m1", "-o=jsonpath={.metadata.finalizers}"];
+    (m2.observer()).wait_for(&finalizers, DEADLINE, |found| !found.is_empty())?;
+    m2.kubectl(&["annotate", "machine", "m1", "kontiki.dev/remove=true"])?;
+    wait::until("m2 counts as a master that works", DEADLINE, || {
+        m2.kubectl(&["delete", "machine", "m1", "--wait=false"])
+    })?;
+    m2.wait_members(&["m2 voter"])?;
+    let names = ["get", "machines", "-o=jsonpath={.items[*].metadata.name}"];
+    (m2.observer()).wait_for(&names, DEADLINE, |found| found == "m2")?;
+    m2.kubectl(&["create", "configmap", "after"]).map(drop)
+}

@@ -10,6 +10,7 @@ use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
 use kontiki_cluster::volumes::HeldVolumes;
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
+use kontiki_raft::MemberRole;
 
 use super::plan::{Inventory, MachineAction, Notice, Step, Task, require};
 use crate::machines::{FINALIZER, KnownMachine, cordon_patch, is_cordoned_for_reboot, readiness};
@@ -117,7 +118,10 @@ pub(super) fn removal<'a>(
         return Continue(Some(Removal::Evicting { pods }));
     }
     if let Some(member) = &machine.member {
-        if member.leader {
+        // Of two masters only the leader votes. The store gives the vote to the other one.
+        let members = inventory.machines.iter().filter_map(|m| m.member.as_ref());
+        let mut successors = members.filter(|m| m.role == MemberRole::Voter && !m.leader);
+        if member.leader && successors.next().is_some() {
             return Continue(Some(Removal::Leads));
         }
         let id = member.id;
