@@ -100,11 +100,24 @@ impl RevocationList {
         &self,
         chain: &[CertificateDer<'_>],
     ) -> impl Future<Output = ()> + Send + use<> {
+        self.wait_for_change(chain, false)
+    }
+
+    /// Completes when the first certificate of a chain is revoked or, if it `is_revoked` now, when
+    /// that is taken back; never for an empty chain.
+    pub fn wait_for_change(
+        &self,
+        chain: &[CertificateDer<'_>],
+        is_revoked: bool,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let leaf = chain.first().map(forms);
         let mut list = self.0.subscribe();
         async move {
             if let Some(leaf) = leaf
-                && list.wait_for(|all| covers_any(all, &leaf)).await.is_ok()
+                && (list
+                    .wait_for(|all| covers_any(all, &leaf) != is_revoked)
+                    .await)
+                    .is_ok()
             {
                 return;
             }

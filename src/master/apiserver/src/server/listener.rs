@@ -47,15 +47,14 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
     let chain = Some(&peer.certificates[..]).filter(|chain| !chain.is_empty());
     let mut certificate = router.client_certificates.verify(chain);
     let (sessions, own_router) = (watch::Sender::default(), router.clone());
-    let (revoked, used_sessions) = (
-        router.revocations.wait_until_revoked(&peer.certificates),
-        sessions.subscribe(),
-    );
+    let used_sessions = sessions.subscribe();
     let summary = chain.and_then(|chain| CertificateSummary::from_der(&chain[0]));
     let mut is_revocable = false;
+    let mut is_revoked = false;
     match summary.filter(|_| certificate != ClientCertificate::Invalid) {
         Some(_) if router.revocations.refuses(&peer.certificates[0]) => {
             certificate = ClientCertificate::Invalid;
+            is_revoked = true;
         }
         Some(summary) => {
             is_revocable = true;
@@ -71,9 +70,11 @@ pub(crate) fn handler(router: Arc<Router>, peer: Arc<HttpPeer>) -> impl RequestH
     let node_certificate = chain.filter(|_| is_revocable);
     let node_certificate = node_certificate.and_then(|chain| NodeCertificate::of(&chain[0]));
     let node_deleted = router.deleted_nodes.wait_for_end(node_certificate.clone());
+    // A connection keeps its verdict, so a client has to connect again for another one.
+    let revocation_changed = (router.revocations).wait_for_change(&peer.certificates, is_revoked);
     peer.close_when(async move {
         tokio::select! {
-         () = revoked, if is_revocable => {}
+         () = revocation_changed, if is_revocable || is_revoked => {}
          () = node_deleted => {}
          () = own_router.wait_for_end_of_session(used_sessions) => {}
         }

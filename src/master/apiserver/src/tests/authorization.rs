@@ -1,12 +1,14 @@
 //! Tests RBAC, node authorization, service account tokens and impersonation against an API server
 //! with an in-memory store.
 
+use std::sync::Arc;
+
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
 use kontiki_json::{Value, json};
 use kontiki_pki::{CertificateProfile, Identity};
 
-use super::{TestApiServer, TestResponse, start_apiserver, start_on_store};
+use super::{TestApiServer, TestResponse, WAIT, start_apiserver, start_configured, start_on_store};
 
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -626,4 +628,30 @@ async fn default_roles_are_reconciled_at_the_start() {
         200
     );
     restarted.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_refused_connection_is_closed_when_its_revocation_is_deleted() {
+    let list = kontiki_pki::RevocationList::default();
+    let user = "kubernetes-admin".to_owned();
+    let store = Arc::new(kontiki_raft::memory());
+    let c = start_configured(store, |config| config.revocations = list.clone()).await;
+    let identity = c.admin_identity();
+    let get = || {
+        let request = Request::get("/api").header("host", "localhost");
+        request.body(Full::default()).expect("a request")
+    };
+    let revocation = kontiki_pki::Revocation::User(user, jiff::Timestamp::MAX);
+    list.replace(vec![revocation]);
+    let mut refused = c.connect(Some(&identity)).await;
+    let answer = refused.send_request(get()).await.expect("an answer");
+    assert_eq!(answer.status(), 401);
+    answer.collect().await.expect("a body");
+
+    list.replace(Vec::new());
+    let is_closed = async || refused.is_closed().then_some(());
+    WAIT.until("the connection is closed", is_closed).await;
+    let mut accepted = c.connect(Some(&identity)).await;
+    let answer = accepted.send_request(get()).await.expect("an answer");
+    assert_eq!(answer.status(), 200);
 }
