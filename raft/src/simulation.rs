@@ -10,8 +10,7 @@
 //! - The same seed and code give the same run.
 //! - A machine that [crashed](SimulatedMachine::crash) does nothing more: its tasks are aborted.
 //! - Synced writes are lost only by a [`DiskDamage`]. A power failure keeps a prefix of the
-//!   unsynced writes, and can leave a torn one followed by some of the others, as a disk stores
-//!   pages in any order.
+//!   unsynced writes, and can leave a torn one after it, as a disk stores pages in any order.
 //!
 //! **Out of scope.** Checking the store's guarantees. Callers do that with the [`StorageEvent`]s.
 

@@ -70,7 +70,7 @@ impl Db {
     }
 
     fn opened(engine: ActiveEngine, mode: OpenMode) -> Db {
-        if !mode.is_copy() {
+        if mode != OpenMode::CopyBeforeDamage {
             engine.on_activated();
         }
         Db::new(engine)

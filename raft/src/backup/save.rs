@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, BackupWriter};
 use crate::codec;
+use crate::consensus::repair::check_synced_writes;
 use crate::consensus::type_config::{Entry, LogId};
 use crate::datadir::DataDir;
 use crate::platform::now_ms;
@@ -122,12 +123,13 @@ impl StoppedStore {
     /// Writes the state as it was when the member stopped.
     ///
     /// # Errors
-    /// The state cannot be read, or the backup cannot be written.
+    /// The state cannot be read or has lost synced writes, or the backup cannot be written.
     pub fn back_up<W: Write>(
         &self,
         options: &BackupOptions,
         open_writer: impl FnOnce(&BackupHeader) -> W,
     ) -> Result<BackupSummary, BackupError> {
+        check_synced_writes(&self.dir, &self.db).map_err(|e| StoreError::storage("opening", e))?;
         back_up(
             &self.db,
             &self.dir.member_identity().cluster,

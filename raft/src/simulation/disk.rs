@@ -99,7 +99,7 @@ impl SimulatedDisk {
             let mut files = files.lock();
             change(*id, &mut files.synced);
             files.current = files.synced.clone();
-            files.after_torn_batch = None;
+            files.is_torn = false;
         }
     }
 
@@ -148,8 +148,8 @@ struct DatabaseFiles {
     synced: ColumnFamilies,
     /// Batches that are written and not synced.
     unsynced: Vec<Vec<TableWrite>>,
-    /// If the log has a torn batch after the rows: the batches that are readable behind it.
-    after_torn_batch: Option<Vec<Vec<TableWrite>>>,
+    /// Whether the log has a batch with missing pages after the rows.
+    is_torn: bool,
     /// How many batches have been synced.
     synced_batches: u64,
     /// Identifies the latest open instance. Only that instance can write.
@@ -177,26 +177,10 @@ impl DatabaseFiles {
             Crash::PowerLoss => simulation.random(self.synced_batches..=written),
         };
         self.sync(kept);
-        let lost = std::mem::take(&mut self.unsynced);
-        if !lost.is_empty() && simulation.chance(TORN_PERMILLE) {
-            let later = lost.into_iter().skip(1);
-            self.after_torn_batch = Some(later.filter(|_| simulation.chance(500)).collect());
-        }
+        self.is_torn |= !self.unsynced.is_empty() && simulation.chance(TORN_PERMILLE);
+        self.unsynced.clear();
         self.current = self.synced.clone();
         self.open_generation += 1;
-    }
-
-    /// A separate database with the rows, and optionally the batches behind a torn one.
-    fn copy(&self, skips_damage: bool) -> DatabaseFiles {
-        let mut copy = DatabaseFiles {
-            current: self.current.clone(),
-            ..DatabaseFiles::default()
-        };
-        let later = self.after_torn_batch.iter().flatten();
-        for writes in later.filter(|_| skips_damage) {
-            copy.current.write(writes);
-        }
-        copy
     }
 }
 
@@ -219,16 +203,19 @@ pub(super) fn open(
     mode: OpenMode,
 ) -> Result<Box<dyn SimulatedDatabase>, DbError> {
     let mut files = find_or_create_database(&machine, path, mode)?;
-    if mode.is_copy() {
-        let copy = files.lock().copy(mode == OpenMode::CopyAroundDamage);
+    if mode == OpenMode::CopyBeforeDamage {
+        let copy = DatabaseFiles {
+            current: files.lock().current.clone(),
+            ..DatabaseFiles::default()
+        };
         files = Arc::new(Mutex::new(copy));
     }
     let open_generation = {
         let mut files = files.lock();
-        if files.after_torn_batch.is_some() && mode != OpenMode::CutAtDamage {
+        if files.is_torn && mode != OpenMode::CutAtDamage {
             return Err(DbError::new("Corruption: the simulated log is torn"));
         }
-        files.after_torn_batch = None;
+        files.is_torn = false;
         files.open_generation += 1;
         files.open_generation
     };

@@ -35,14 +35,6 @@ pub(crate) enum OpenMode {
     CutAtDamage,
     /// Opens a temporary copy with the writes before the first damage.
     CopyBeforeDamage,
-    /// Opens a temporary copy with all readable writes, also those after damage.
-    CopyAroundDamage,
-}
-
-impl OpenMode {
-    pub(crate) fn is_copy(self) -> bool {
-        matches!(self, Self::CopyBeforeDamage | Self::CopyAroundDamage)
-    }
 }
 
 impl From<IfMissing> for OpenMode {

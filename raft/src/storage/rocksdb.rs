@@ -100,15 +100,12 @@ impl StorageEngine for RocksDb {
     type View<'a> = RocksView<'a>;
 
     fn open(path: &Path, mode: OpenMode) -> Result<RocksDb, DbError> {
-        use DBRecoveryMode::{PointInTime, SkipAnyCorruptedRecord, TolerateCorruptedTailRecords};
+        use DBRecoveryMode::{PointInTime, TolerateCorruptedTailRecords};
         let recovery = match mode {
             OpenMode::Intact(_) => TolerateCorruptedTailRecords,
-            OpenMode::CutAtDamage | OpenMode::CopyBeforeDamage => PointInTime,
-            OpenMode::CopyAroundDamage => SkipAnyCorruptedRecord,
+            OpenMode::CutAtDamage => PointInTime,
+            OpenMode::CopyBeforeDamage => return RocksDb::open_copy(path, PointInTime, usize::MAX),
         };
-        if mode.is_copy() {
-            return RocksDb::open_copy(path, recovery, usize::MAX);
-        }
         let (mut options, families) = database_options(path);
         options.set_wal_recovery_mode(recovery);
         let create = mode == OpenMode::Intact(IfMissing::Create);
@@ -299,6 +296,27 @@ fn name(family: ColumnFamily) -> &'static str {
         ColumnFamily::Changes => "changes",
         ColumnFamily::Ttl => "ttl",
     }
+}
+
+/// Whether a write-ahead log of a closed database has a write of this row of
+/// [`ColumnFamily::Meta`], with one of these short values. It searches the bytes, because after
+/// damage RocksDB skips the rest of a block.
+pub(super) fn is_in_logs(path: &Path, key: &[u8], values: &[Vec<u8>]) -> io::Result<bool> {
+    // A put of a `WriteBatch` in the default family: the tag 1, and key and value with lengths.
+    let with_length = |bytes: &[u8]| [&[bytes.len() as u8], bytes].concat();
+    let start = [vec![1], with_length(key)].concat();
+    let values = Vec::from_iter(values.iter().map(|value| with_length(value)));
+    for entry in fs::read_dir(path)? {
+        let file = entry?.path();
+        if file.extension().is_some_and(|extension| extension == "log") {
+            let log = fs::read(file)?;
+            let mut rests = (0..log.len()).filter_map(|at| log[at..].strip_prefix(&*start));
+            if rests.any(|rest| values.iter().any(|value| rest.starts_with(value))) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Copies a closed database with its oldest `logs`. Its tables never change, so they are linked.

@@ -297,6 +297,18 @@ async fn restore_needs_an_empty_directory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_store_that_has_lost_synced_writes_gives_no_backup() {
+    use crate::datadir::sync_count::SyncCountFile;
+    let directory = tempfile::tempdir().unwrap();
+    store_with_history(directory.path()).await.shutdown().await;
+    let synced = SyncCountFile::read(directory.path()).unwrap().unwrap();
+    SyncCountFile::open(directory.path(), synced + 2).unwrap();
+    let stopped = StoppedStore::open(directory.path()).unwrap();
+    let error = stopped.back_up(&options(), |_| Vec::new()).unwrap_err();
+    assert!(error.to_string().contains("lost the last 2"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stopped_stores_can_be_backed_up() {
     let directory = tempfile::tempdir().unwrap();
     let store = store_with_history(directory.path()).await;

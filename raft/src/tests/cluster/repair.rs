@@ -298,7 +298,7 @@ async fn a_sole_member_starts_if_any_page_of_its_unsynced_write_is_missing() {
         cluster.restart(0).await;
         assert_eq!(cluster.read(0, "large").await, None);
         cluster.put(0, "after", "1").await;
-        crash(&mut cluster, 0).await;
+        cluster.stop(0).await;
         cluster.restart(0).await;
         for key in ["old2", "after"] {
             assert!(cluster.read(0, key).await.is_some(), "{key}, page {page}");
@@ -320,6 +320,29 @@ async fn a_missing_page_of_a_synced_write_is_refused_also_if_only_later_writes_s
         let error = cluster.refused_restart(0).await;
         assert!(error.to_string().contains("--accept-data-loss"), "{error}");
         assert!(fs::read(&log).unwrap() == before);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_changed_bit_is_refused_if_synced_writes_follow_it_or_their_number_is_unknown() {
+    for (later_writes, has_file) in [(5, true), (0, false)] {
+        let mut cluster = TestCluster::with_voters(1).await;
+        write(&cluster, 0, "old", 3).await;
+        let dir = cluster.data_dir(0);
+        let synced = fs::read(dir.join("SYNCED")).unwrap();
+        let log = files(&dir, ".log").into_iter().max().unwrap();
+        let end = fs::read(&log).unwrap().len();
+        write(&cluster, 0, "new", 1 + later_writes).await;
+        crash(&mut cluster, 0).await;
+        match has_file {
+            true => fs::write(dir.join("SYNCED"), synced).unwrap(),
+            false => fs::remove_file(dir.join("SYNCED")).unwrap(),
+        }
+        let mut bytes = fs::read(&log).unwrap();
+        bytes[end + 30] ^= 1;
+        fs::write(&log, bytes).unwrap();
+        let error = cluster.refused_restart(0).await;
+        assert!(error.to_string().contains("--accept-data-loss"), "{error}");
     }
 }
 

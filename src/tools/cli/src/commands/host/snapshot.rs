@@ -351,8 +351,11 @@ async fn snapshot_from_disk(config: &KontikiConfig) -> Result<(BackupHeader, Chu
         .keys()[0]
         .clone();
     let section = KeysAndSettingsSection::encode(pki.keys(), &record.settings, &key)?;
-    let store = StoppedStore::open(&config.dirs().store())
-        .context("a snapshot is taken from the disk only while the master does not run")?;
+    let store = match StoppedStore::open(&config.dirs().store()) {
+        Err(error @ kontiki_raft::OpenError::InUse { .. }) => Err(error)
+            .context("a snapshot is taken from the disk only while the master does not run"),
+        opened => opened.context("cannot open the store"),
+    }?;
     let unapplied = store.unapplied_entries()?;
     if unapplied > 0 {
         tracing::warn!(
