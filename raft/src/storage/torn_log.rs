@@ -1,8 +1,8 @@
 //! Tells a write-ahead log that a power failure has torn from one that has lost synced writes.
 //!
-//! A disk stores the pages of unsynced writes in any order, so a record can have its full length and
-//! pages of zeros. To RocksDB that is corruption. The numbers of the synced writes show whether the
-//! damage is after the last one, where nothing was acknowledged.
+//! A disk stores the pages of unsynced writes in any order, so a record can have its full length
+//! and pages of zeros. To RocksDB that is corruption. The numbers of the synced writes show whether
+//! the damage is after the last one, where nothing was acknowledged.
 
 use std::path::Path;
 

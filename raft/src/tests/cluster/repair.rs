@@ -264,9 +264,9 @@ async fn a_sole_member_that_has_lost_writes_starts_only_when_the_loss_is_accepte
 
 const PAGE_BYTES: usize = 4096;
 
-/// A sole member that has crashed after `count` writes of ten pages each, with the file `SYNCED`
-/// as it was before them. Also returns its log, and the first whole page of these writes.
-async fn crashed_with_large_writes(count: usize) -> (TestCluster, PathBuf, usize) {
+/// A sole member that has crashed after `count` writes of so many pages each, with the file
+/// `SYNCED` as it was before them. Also returns its log, and where these writes start in it.
+async fn crashed_with_writes(count: usize, pages: usize) -> (TestCluster, PathBuf, usize) {
     let mut cluster = TestCluster::with_voters(1).await;
     write(&cluster, 0, "old", 3).await;
     let dir = cluster.data_dir(0);
@@ -274,14 +274,17 @@ async fn crashed_with_large_writes(count: usize) -> (TestCluster, PathBuf, usize
     let log = files(&dir, ".log").into_iter().max().unwrap();
     let end = fs::read(&log).unwrap().len();
     for _ in 0..count {
-        cluster.put(0, "large", &"x".repeat(10 * PAGE_BYTES)).await;
+        cluster
+            .put(0, "large", &"x".repeat(pages * PAGE_BYTES))
+            .await;
     }
     crash(&mut cluster, 0).await;
     fs::write(dir.join("SYNCED"), synced).unwrap();
-    (cluster, log, end.next_multiple_of(PAGE_BYTES))
+    (cluster, log, end)
 }
 
-fn zero_page(file: &Path, start: usize) {
+fn zero_page(file: &Path, after: usize) {
+    let start = after.next_multiple_of(PAGE_BYTES);
     let mut bytes = fs::read(file).unwrap();
     bytes[start..start + PAGE_BYTES].fill(0);
     fs::write(file, bytes).unwrap();
@@ -290,7 +293,7 @@ fn zero_page(file: &Path, start: usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sole_member_starts_if_any_page_of_its_unsynced_write_is_missing() {
     for (page, is_read_offline_first) in [(0, false), (4, true), (8, false)] {
-        let (mut cluster, log, start) = crashed_with_large_writes(1).await;
+        let (mut cluster, log, start) = crashed_with_writes(1, 10).await;
         zero_page(&log, start + page * PAGE_BYTES);
         if is_read_offline_first {
             Recovery::open(&cluster.data_dir(0)).unwrap();
@@ -309,7 +312,7 @@ async fn a_sole_member_starts_if_any_page_of_its_unsynced_write_is_missing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_page_of_a_synced_write_is_refused_also_if_only_later_writes_show_the_sync() {
     for count in [1, 3] {
-        let (cluster, log, start) = crashed_with_large_writes(count).await;
+        let (cluster, log, start) = crashed_with_writes(count, 10).await;
         if count == 1 {
             let dir = cluster.data_dir(0);
             let synced = SyncCountFile::read(&dir).unwrap().unwrap();
@@ -325,18 +328,10 @@ async fn a_missing_page_of_a_synced_write_is_refused_also_if_only_later_writes_s
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_changed_bit_is_refused_if_synced_writes_follow_it_or_their_number_is_unknown() {
-    for (later_writes, has_file) in [(5, true), (0, false)] {
-        let mut cluster = TestCluster::with_voters(1).await;
-        write(&cluster, 0, "old", 3).await;
-        let dir = cluster.data_dir(0);
-        let synced = fs::read(dir.join("SYNCED")).unwrap();
-        let log = files(&dir, ".log").into_iter().max().unwrap();
-        let end = fs::read(&log).unwrap().len();
-        write(&cluster, 0, "new", 1 + later_writes).await;
-        crash(&mut cluster, 0).await;
-        match has_file {
-            true => fs::write(dir.join("SYNCED"), synced).unwrap(),
-            false => fs::remove_file(dir.join("SYNCED")).unwrap(),
+    for (count, has_file) in [(6, true), (1, false)] {
+        let (cluster, log, end) = crashed_with_writes(count, 0).await;
+        if !has_file {
+            fs::remove_file(cluster.data_dir(0).join("SYNCED")).unwrap();
         }
         let mut bytes = fs::read(&log).unwrap();
         bytes[end + 30] ^= 1;
