@@ -39,6 +39,9 @@ const RESOURCES_WITH_CREATION_MARKER: [(&str, &str); 1] = [("", "limitranges")];
 /// How much an update may add to an object while the store is full. Deleting an object, scaling it
 /// down and reporting its status all add a few fields.
 const FULL_STORE_GROWTH_BYTES: usize = 2048;
+/// The same for a kubelet's update of a pod. Its first report has all conditions and containers,
+/// and may be the one that names the pod as the cause of a full disk.
+const FULL_STORE_POD_STATUS_GROWTH_BYTES: usize = 32 << 10;
 
 /// The source of the Events about the store, which are written even if it is full.
 pub const STORE_EVENT_SOURCE: &str = "kontiki-store";
@@ -394,9 +397,14 @@ fn is_allowed_in_full_store(
         if kind.storage_resource.group == own_kinds::GROUP && is_admin {
             return true;
         }
+        let growth = match (kind.storage_resource.group, kind.storage_resource.plural) {
+            ("", "pods") if call.user.is_in_group(NODES_GROUP) => {
+                FULL_STORE_POD_STATUS_GROWTH_BYTES
+            }
+            _ => FULL_STORE_GROWTH_BYTES,
+        };
         // The served bytes are longer than the stored ones, by the resourceVersion.
-        return bytes
-            <= stored::encode(&old).len() + usize::from(may_grow) * FULL_STORE_GROWTH_BYTES;
+        return bytes <= stored::encode(&old).len() + usize::from(may_grow) * growth;
     }
     match (kind.storage_resource.group, kind.storage_resource.plural) {
         ("coordination.k8s.io", "leases") => may_grow && bytes <= FULL_STORE_GROWTH_BYTES,
