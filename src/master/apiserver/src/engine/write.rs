@@ -385,9 +385,8 @@ fn is_allowed_in_full_store(
     let is_admin = call.user.is_in_group(MASTERS) || call.user.is_in_group(CLUSTER_ADMINS);
     // Small writes add up, so beyond an eighth more than the quota only the cluster itself makes
     // them.
-    let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes
-        || is_admin
-        || call.user.is_in_group(NODES_GROUP);
+    let is_cluster = is_admin || call.user.is_in_group(NODES_GROUP);
+    let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes || is_cluster;
     if let Some(old) = target.cached_entry() {
         let old = old.decode();
         let is_deleting =
@@ -398,9 +397,8 @@ fn is_allowed_in_full_store(
             return true;
         }
         let growth = match (kind.storage_resource.group, kind.storage_resource.plural) {
-            ("", "pods") if call.user.is_in_group(NODES_GROUP) => {
-                FULL_STORE_POD_STATUS_GROWTH_BYTES
-            }
+            // The kubelet of a master calls as an administrator.
+            ("", "pods") if is_cluster => FULL_STORE_POD_STATUS_GROWTH_BYTES,
             _ => FULL_STORE_GROWTH_BYTES,
         };
         // The served bytes are longer than the stored ones, by the resourceVersion.
