@@ -47,7 +47,8 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     if pod.is_in(PodPhase::Succeeded) {
         return Ok(());
     }
-    if pod.is_in(PodPhase::Failed) && !status.reason().is_empty() {
+    // The phase follows the reason only when the containers have stopped.
+    if !pod.is_ready() && !status.reason().is_empty() {
         let message = format!(
             "its node has ended or refused the pod ({}): {}",
             status.reason().get(),

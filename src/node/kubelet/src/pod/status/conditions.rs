@@ -107,8 +107,13 @@ pub(super) fn conditions(
                 .any(|c| c.kind == *g && c.status == ConditionStatus::True)
         })
         .collect();
-    let ready = containers_ready && gates.is_empty();
-    let (ready_reason, ready_message) = if containers_ready && !ready {
+    // A pod that the kubelet ends gets no more traffic, although its containers may still run.
+    let failure = input.state.failure.as_ref();
+    let ready = containers_ready && gates.is_empty() && failure.is_none();
+    let (ready_reason, ready_message) = if let Some(failure) = failure.filter(|_| containers_ready)
+    {
+        (&*failure.reason, Some(failure.message.clone()))
+    } else if containers_ready && !ready {
         let missing = gates.iter().map(|g| format!("corresponding condition of pod readiness gate \"{g}\" does not exist or is not True."));
         (
             "ReadinessGatesNotReady",

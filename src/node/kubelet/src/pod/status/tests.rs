@@ -197,6 +197,18 @@ fn a_container_in_crash_backoff_has_its_termination_as_last_state() {
 }
 
 #[test]
+fn an_evicted_pod_is_not_ready_while_its_containers_stop() {
+    let test_pod = pod(json!({"containers": [{"name": "c"}]}));
+    let running = with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]);
+    let mut case = with_passing_probes("c0");
+    case.state.failure = Some(StatusReason::new("Evicted", "the disk is full"));
+    let pod_status = status(&test_pod, running, case);
+    assert_eq!(pod_status["phase"], "Running");
+    assert_eq!(pod_status["reason"], "Evicted");
+    assert_eq!(condition_of(&pod_status, "Ready"), "False");
+}
+
+#[test]
 fn the_final_phase_follows_from_exit_codes_or_the_kubelets_reason() {
     let test_pod =
         pod(json!({"restartPolicy": "Never", "containers": [{"name": "a"}, {"name": "b"}]}));
