@@ -252,7 +252,11 @@ impl LogWriter {
         let written = &self.core.counters.log_bytes;
         written.fetch_add(bytes, Ordering::Relaxed);
         fail_point!("log-before-write");
-        fail_point!("log-write-fails", |_| Err(io::Error::other("a test")));
+        // Fail points are global, and other tests of the process have stores too.
+        fail_point!(
+            &format!("log-write-fails in {}", self.core.data_dir.display()),
+            |_| Err(io::Error::other("a test"))
+        );
         self.core.state.db.write(batch).map_err(io::Error::other)
     }
 

@@ -42,7 +42,8 @@ async fn a_failed_log_write_stops_the_store() {
     let observer = Arc::new(NoObserver);
     let _registration = store.observe(Range::all(), observer.clone()).unwrap();
 
-    fail::cfg("log-write-fails", "return").unwrap();
+    let fail_point = format!("log-write-fails in {}", config.data_dir.display());
+    fail::cfg(&fail_point, "return").unwrap();
     let error = store.txn(put("during")).await.unwrap_err();
     assert_eq!(error.write_certainty(), WriteCertainty::Unknown, "{error}");
     assert!(error.to_string().contains("writing the log"), "{error}");
@@ -52,7 +53,7 @@ async fn a_failed_log_write_stops_the_store() {
         .await;
     let error = store.observe(Range::all(), observer).unwrap_err();
     assert!(matches!(error, StoreError::Closed), "{error}");
-    fail::remove("log-write-fails");
+    fail::remove(fail_point);
 
     // The store stays stopped even if the disk works again, because the contents of the disk are
     // unknown.
