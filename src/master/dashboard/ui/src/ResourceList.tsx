@@ -172,7 +172,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
                   <input
                     type="checkbox"
                     aria-label="Select all"
-                    checked={selected.length === rows.length}
+                    checked={selected.length > 0 && selected.length === rows.length}
                     indeterminate={selected.length > 0 && selected.length < rows.length}
                     onChange={() => select(selected.length ? [] : rows)}
                   />
