@@ -30,6 +30,8 @@ mod repair;
 mod restore;
 // The disks of earlier programs.
 mod stored_data;
+// A worker of a lab behaves like a machine.
+mod worker;
 
 use std::path::Path;
 use std::time::{Duration, Instant};

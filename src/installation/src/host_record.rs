@@ -26,6 +26,8 @@ pub struct HostRecord {
     machine_id: Option<String>,
     /// The address of another host that was found running as this node.
     pub duplicate_of: Option<IpAddr>,
+    /// The parent cgroup of its pods, for commands that do not get the node's flags.
+    pub cgroup_root: Option<String>,
 }
 
 fn path(config: &KontikiConfig) -> PathBuf {
@@ -45,6 +47,7 @@ impl HostRecord {
             peer_address: config.peer_socket_address(),
             machine_id: Some(id.trim().to_owned()).filter(|id| !id.is_empty()),
             duplicate_of: None,
+            cgroup_root: Some(config.kubelet.cgroup_root.clone()),
         }
     }
 

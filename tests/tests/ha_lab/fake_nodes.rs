@@ -122,6 +122,22 @@ fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
             Ok(())
         })?;
 
+    kubectl(r#"patch pod stopped -p {"metadata":{"finalizers":null}}"#)?;
+    kubectl("delete job batch --cascade=foreground")?;
+    wait::until("no node watches a ConfigMap of a pod", DEADLINE, || {
+        let metrics = kubectl("get --raw /metrics")?;
+        let mut watches = metrics.lines().filter(|line| {
+            line.starts_with("apiserver_longrunning_requests{")
+                && line.contains(r#"resource="configmaps""#)
+        });
+        let open = watches.try_fold(0, |sum, line| {
+            anyhow::Ok(sum + line.rsplit(' ').next().unwrap_or_default().parse::<u32>()?)
+        })?;
+        // Each node watches the settings of its DNS.
+        ensure!(open == 5, "{open} watches");
+        Ok(())
+    })?;
+
     // Only requests of nodes get this priority level, which keeps Lease renewals from waiting
     // behind other requests.
     let metrics = kubectl("get --raw /metrics")?;

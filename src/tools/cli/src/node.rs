@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_config::{
-    ApiSettings, BackupSettings, Config, Layers, NodeSettings, Origin, RuntimeSettings, Setting,
-    Settings, StoreSettings,
+    ApiSettings, BackupSettings, Config, KubeletSettings, Layers, NodeSettings, Origin,
+    RuntimeSettings, Setting, Settings, StoreSettings,
 };
-use kontiki_installation::{KontikiConfig, config, host_facts};
+use kontiki_installation::{HostRecord, KontikiConfig, config, host_facts};
 use kontiki_membership::MembershipRecord;
 use kontiki_updater::{Applied, UpdaterDirs, launcher};
 
@@ -98,10 +98,17 @@ impl NodeArgs {
     }
 
     /// Like [`NodeArgs::config`], with the address ranges of the node's cluster, which identify the
-    /// routes to remove. They come from `cluster.json`, which is ignored if it is unusable.
+    /// routes to remove. They come from `cluster.json`, which is ignored if it is unusable. The
+    /// default cgroup may have the pods of another kubelet, so the node's last one replaces it.
     pub(crate) async fn teardown_config(&self) -> Result<KontikiConfig> {
-        let layers = self.layers()?;
+        let mut layers = self.layers()?;
         let host = host_facts::read_for(&layers).await;
+        let last_start = HostRecord::read(&KontikiConfig::resolve(&layers, &host)?);
+        if let Some(root) = last_start.and_then(|record| record.cgroup_root) {
+            let mut recorded = Settings::default();
+            recorded.set(KubeletSettings::cgroup_root, &root);
+            layers = layers.with_defaults(Origin::Joined, recorded);
+        }
         let record = MembershipRecord::read(&layers.get(Config::data_dir))
             .ok()
             .flatten();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::Error;
 use crate::lab_dir::LabDir;
-use crate::process::{ProcessHandle, all_pids, children};
+use crate::process::{ProcessHandle, children};
 use crate::protocol::{DiskDamage, LabRequest, LabStatus, ResponseLine, TrafficDirection};
 
 /// A running lab.
@@ -279,23 +279,4 @@ fn namespaced_pid(pid: u32) -> Option<u32> {
         .collect();
     let level = numbers.iter().position(|n| *n == pid)?;
     numbers.get(level + 1).copied()
-}
-
-/// A process and all of its descendants that are visible in this PID namespace.
-pub(crate) fn process_tree(pid: u32) -> Vec<u32> {
-    let mut found = vec![pid];
-    let mut all: Vec<(u32, u32)> = all_pids()
-        .into_iter()
-        .filter_map(|p| Some((p, crate::process::ProcessStat::read(p)?.parent)))
-        .collect();
-    loop {
-        let (descendants, rest): (Vec<_>, Vec<_>) = all
-            .into_iter()
-            .partition(|(_, parent)| found.contains(parent));
-        if descendants.is_empty() {
-            return found;
-        }
-        found.extend(descendants.iter().map(|(p, _)| *p));
-        all = rest;
-    }
 }

@@ -10,11 +10,12 @@ use kontiki_host::filesystem::MountedFilesystem;
 use rustix::process::Signal;
 
 use crate::Error;
-use crate::client::{Lab, process_tree};
+use crate::client::Lab;
 use crate::disk::MOUNT_POINT;
 use crate::fake_nodes;
 use crate::lab_dir::{LabConfig, LabDir};
 use crate::process::ProcessHandle;
+use crate::process::with_descendants;
 use crate::protocol::LabRequest;
 
 /// How long the supervisor may take to stop.
@@ -51,7 +52,7 @@ fn kill(supervisor: &ProcessHandle) {
     // The supervisor simulates a slow disk by repeatedly freezing its file system. It gets SIGSTOP
     // first, so that it cannot freeze a disk after the thaw below.
     supervisor.signal(Signal::STOP);
-    let disks: Vec<MountedFilesystem> = process_tree(supervisor.pid)
+    let disks: Vec<MountedFilesystem> = with_descendants(vec![supervisor.pid])
         .into_iter()
         .map(|pid| PathBuf::from(format!("/proc/{pid}/root{MOUNT_POINT}")))
         .filter_map(|path| MountedFilesystem::open(&path).ok())

@@ -52,6 +52,7 @@ pub use error::Error;
 pub use fake_nodes::{FakeNodesConfig, run_fake_nodes, start_fake_node};
 pub use lab_dir::DEFAULT_DIR;
 pub use node_init::{HOLD_FILE, run_node};
+pub use process::with_descendants;
 pub use protocol::{DiskDamage, LabNodeStatus, LabStatus, PowerState, TrafficDirection};
 pub use supervisor::supervise;
 pub use topology::NodeRole;

@@ -31,6 +31,8 @@ const KILL_TIMEOUT_SECONDS: u64 = 20;
 /// The maximum number of SIGSTOP rounds. Each round stops the processes that were started during
 /// the previous round.
 const PAUSE_ROUNDS_MAX: u32 = 20;
+/// How long a resumed init process runs alone.
+const WATCHDOG_REACTION_TIME: Duration = Duration::from_millis(100);
 
 /// A node of the lab.
 pub(crate) struct LabNode {
@@ -308,6 +310,9 @@ impl LabNode {
         if !self.paused {
             return;
         }
+        // A watchdog that has expired meanwhile turns the node off before its pods run again.
+        signal(init, Signal::CONT);
+        std::thread::park_timeout(WATCHDOG_REACTION_TIME);
         for pid in namespace_processes(init) {
             signal(pid, Signal::CONT);
         }

@@ -61,11 +61,6 @@ pub(crate) fn common_args(node: &NodeConfig, lab: &LabConfig) -> Vec<String> {
         // The nodes share the cgroup hierarchy of the machine.
         let cgroups = format!("{}/{}", lab.cgroup_root(), node.name);
         args.extend(["--kubelet-cgroup-root".to_owned(), cgroups]);
-        // The disk is small and removed images cannot be pulled again, so pods and images are kept
-        // until it is nearly full.
-        let thresholds = "memory.available<100Mi,nodefs.available<5%";
-        args.extend(["--kubelet-eviction-hard", thresholds].map(str::to_owned));
-        args.extend(["--kubelet-image-gc-high-threshold-percent", "100"].map(str::to_owned));
     }
     if let (NodeRole::Master, Some(ip)) = (node.role, lab.api_virtual_ip) {
         args.extend(["--api-virtual-ip".to_owned(), ip.to_string()]);

@@ -147,7 +147,8 @@ pub(crate) fn command_name(pid: u32) -> Option<String> {
     }
 }
 
-/// The processes in the PID namespace of `init`, beginning with `init`.
+/// The processes in the PID namespace of `init` and all their descendants, such as containers,
+/// beginning with `init`.
 pub(crate) fn namespace_processes(init: u32) -> Vec<u32> {
     let namespace = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let Some(init_namespace) = namespace(init) else {
@@ -156,7 +157,22 @@ pub(crate) fn namespace_processes(init: u32) -> Vec<u32> {
     let others = all_pids()
         .into_iter()
         .filter(|pid| *pid != init && namespace(*pid).as_ref() == Some(&init_namespace));
-    std::iter::once(init).chain(others).collect()
+    with_descendants(std::iter::once(init).chain(others).collect())
+}
+
+/// These processes, followed by their descendants.
+pub fn with_descendants(mut found: Vec<u32>) -> Vec<u32> {
+    let others = all_pids().into_iter().filter(|pid| !found.contains(pid));
+    let mut others =
+        Vec::from_iter(others.filter_map(|pid| Some((pid, ProcessStat::read(pid)?.parent))));
+    loop {
+        let children = others.extract_if(.., |(_, parent)| found.contains(parent));
+        let children = Vec::from_iter(children.map(|(pid, _)| pid));
+        if children.is_empty() {
+            return found;
+        }
+        found.extend(children);
+    }
 }
 
 fn boot_id() -> std::io::Result<String> {

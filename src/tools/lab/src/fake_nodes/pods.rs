@@ -129,10 +129,14 @@ impl Pod {
     }
 }
 
+/// The watches of a node's ConfigMaps, by namespace and name, each with the uids of its pods.
+type ConfigMapWatches = HashMap<(String, String), (Tasks, HashSet<String>)>;
+
 struct FakeKubelet {
     node: Arc<FakeNode>,
     pods: Informer<Pod>,
     informers: SharedInformerFactory,
+    config_maps: Arc<Mutex<ConfigMapWatches>>,
     tasks: Tasks,
     own_node: Informer<NodeView>,
     /// The pod addresses in use, by the uid of the pod.
@@ -153,17 +157,25 @@ pub(super) fn start(node: Arc<FakeNode>, informers: SharedInformerFactory, tasks
         pods: informers.get(known::pods(), assigned, tasks.token()),
         informers,
         tasks: tasks.clone(),
+        config_maps: Arc::default(),
         addresses: Arc::default(),
         failed_volumes: Mutex::default(),
     };
     let queue = WorkQueue::default();
     let (changed, addresses) = (queue.clone(), kubelet.addresses.clone());
+    let config_maps = kubelet.config_maps.clone();
     kubelet.pods.add_event_handler(move |event| {
         let Pod {
             metadata, status, ..
         } = &**event.object();
         if let kontiki_reconcile::InformerEvent::Deleted(_) = event {
             addresses.lock().remove(&metadata.uid);
+            config_maps.lock().retain(|_, (watch, pods)| {
+                if pods.remove(&metadata.uid) && pods.is_empty() {
+                    watch.token().cancel();
+                }
+                !pods.is_empty()
+            });
         } else if let Some(address) = status.pod_ip.filter(|_| status.phase == PodPhase::Running) {
             addresses.lock().insert(metadata.uid.clone(), address);
         }
@@ -256,13 +268,7 @@ impl FakeKubelet {
         let volumes = pod.spec.volumes.iter();
         for source in Vec::from_iter(volumes.flat_map(|v| &v.projected.sources)) {
             if let Some(config_map) = &source.config_map {
-                let named = Selection {
-                    namespace: metadata.namespace.clone(),
-                    field_selector: format!("metadata.name={}", config_map.name),
-                    ..Selection::default()
-                };
-                self.informers
-                    .get::<OwnershipView>(known::configmaps(), named, self.tasks.token());
+                self.watch_config_map(metadata, &config_map.name);
             }
             if source.service_account_token.is_some() {
                 let ObjectMeta { name, uid, .. } = metadata;
@@ -286,6 +292,28 @@ impl FakeKubelet {
             }
         }
         Ok(())
+    }
+
+    /// Watches a ConfigMap until its last pod on this node is gone.
+    fn watch_config_map(&self, pod: &ObjectMeta, name: &str) {
+        let mut watches = self.config_maps.lock();
+        // The handler of a deletion that has come meanwhile has run already.
+        let current = self.pods.get(&pod.namespace, &pod.name);
+        if current.is_none_or(|current| current.metadata.uid != pod.uid) {
+            return;
+        }
+        let key = (pod.namespace.clone(), name.to_owned());
+        let (_, pods) = watches.entry(key).or_insert_with(|| {
+            let named = Selection {
+                namespace: pod.namespace.clone(),
+                field_selector: format!("metadata.name={name}"),
+                ..Selection::default()
+            };
+            let (tasks, api) = (self.tasks.child(), self.informers.api());
+            Informer::<OwnershipView>::start(&tasks, api, known::configmaps(), named);
+            (tasks, HashSet::new())
+        });
+        pods.insert(pod.uid.clone());
     }
 
     /// Records an Event about each container.

@@ -112,7 +112,8 @@ async fn remove_from_kernel(config: &KontikiConfig, teardown: Teardown) -> Vec<S
     }
     // In directories that no node has used, containerd's files are those of the host's.
     let is_own = own_files::is_data_dir_used(&config.data_dir) || runtime.pid_file().exists();
-    if is_own && (runtime.root_dir.exists() || runtime.is_externally_managed) {
+    let has_run_pods = is_own && (runtime.root_dir.exists() || runtime.is_externally_managed);
+    if has_run_pods {
         // Only the container runtime can release the network of a pod, so it is started if it does
         // not run.
         let supervision = Tasks::default();
@@ -133,8 +134,11 @@ async fn remove_from_kernel(config: &KontikiConfig, teardown: Teardown) -> Vec<S
     if is_own {
         kontiki_containerd::teardown::remove_all(&runtime, images).await;
     }
-    let removed = remove_cgroups().await;
-    check("the control groups of pods", removed.map_err(Into::into));
+    // Otherwise the cgroup is that of another kubelet.
+    if has_run_pods {
+        let removed = remove_cgroups().await;
+        check("the control groups of pods", removed.map_err(Into::into));
+    }
     // `host` must live until the tasks are stopped: dropping it stops its netlink task.
     let tasks = Tasks::default();
     let host = HostNetwork::open_in_current_namespace(&tasks);
