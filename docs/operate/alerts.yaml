@@ -32,6 +32,11 @@ groups:
     for: 10m
     labels: {severity: warning}
     annotations: {summary: "The store has more than 80 % of its quota."}
+  - alert: KontikiMasterMemoryAlmostFull
+    expr: max(kontiki_store_memory_bytes / kontiki_store_memory_quota_bytes) > 0.8
+    for: 10m
+    labels: {severity: warning}
+    annotations: {summary: "The objects take more than 80 % of the memory that the smallest master has for them."}
   - alert: KontikiStoreFull
     expr: max(kontiki_store_is_full) == 1
     for: 1m

@@ -3,7 +3,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+
+use kontiki_cost::ProcessMemory;
 
 use crate::limits::ELECTION_TIMEOUT_LIMIT;
 use crate::{Member, OpenError};
@@ -75,7 +78,7 @@ impl std::fmt::Debug for PeerConfig {
 }
 
 /// The configuration of a replicated store.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct StoreConfig {
     /// The data directory. It is created if it does not exist.
     pub data_dir: PathBuf,
@@ -99,10 +102,11 @@ pub struct StoreConfig {
     /// whose directory is lost is repaired like a damaged one.
     pub peers_copy: Option<PathBuf>,
     /// The size of all keys and values above which [`Store::growth_refusal`](crate::Store) has a
-    /// reason. A small disk lowers it, and so does little memory.
+    /// reason. A small disk lowers it.
     pub quota_bytes: u64,
-    /// The memory of the machine, in which the store's user keeps a copy of all values.
-    pub memory_bytes: u64,
+    /// The memory in which the store's user keeps what it derives from the state. Its shortage is
+    /// a reason too.
+    pub memory: Arc<ProcessMemory>,
     /// The shortest time between two scrubs, each of which reads the whole database.
     pub scrub_interval: Duration,
     /// Whether a write is synced to disk before it is acknowledged. Only tests turn this off: a
@@ -128,7 +132,7 @@ impl StoreConfig {
             peer_hints: Vec::new(),
             peers_copy: None,
             quota_bytes: QUOTA_BYTES,
-            memory_bytes: u64::MAX,
+            memory: Arc::default(),
             scrub_interval: SCRUB_INTERVAL,
             fsync: true,
             compaction_interval: COMPACTION_INTERVAL,

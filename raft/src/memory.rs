@@ -289,16 +289,14 @@ impl Store for MemoryStore {
     ) -> Result<RangePage, StoreError> {
         let state = self.inner.state.read();
         let revision = state.readable_revision(at)?;
-        let mut records = state.records(&range, revision);
-        let limit = if limit == 0 { usize::MAX } else { limit };
-        let kvs: Vec<KeyValue> = records.by_ref().take(limit).collect();
-        let remaining = records.count() as u64;
-        Ok(RangePage {
-            kvs,
-            revision,
-            more: remaining > 0,
-            remaining,
-        })
+        let mut page = RangePage::new(revision);
+        let _ = (state.records(&range, revision)).try_for_each(page.filler(limit));
+        Ok(page)
+    }
+
+    fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError> {
+        let state = self.inner.state.read();
+        Ok(state.records(range, state.readable_revision(at)?).count() as u64)
     }
 
     fn changes(

@@ -32,6 +32,10 @@ pub struct StoreMetrics {
     pub state_bytes: u64,
     /// The size at which the state may not grow any more.
     pub quota_bytes: u64,
+    /// The memory that the state takes in this process.
+    pub memory_bytes: u64,
+    /// The memory at which the state may not grow any more.
+    pub memory_quota_bytes: u64,
     /// The free space of the store's file system.
     pub disk_free_bytes: u64,
     /// Leaders that this member has known.
@@ -67,6 +71,8 @@ impl Default for StoreMetrics {
             expired_total: 0,
             state_bytes: 0,
             quota_bytes: 0,
+            memory_bytes: 0,
+            memory_quota_bytes: u64::MAX,
             disk_free_bytes: 0,
             leader_changes_total: 0,
             hash_checks_total: 0,

@@ -91,14 +91,21 @@ pub(crate) fn now_ms() -> u64 {
         .as_millis() as u64
 }
 
-/// The space of the file system that has this directory, as `df` shows it.
+/// The space of the file system that has this directory, with the blocks that ext4 reserves for
+/// root if this process can use them.
 pub(crate) fn file_system_space(path: &Path) -> io::Result<FileSystemSpace> {
     if let Some(host) = simulated_host() {
         return Ok(host.disk_space());
     }
     let status = rustix::fs::statvfs(path)?;
+    let mut free_blocks = status.f_bavail;
+    if rustix::process::geteuid().is_root() {
+        // ext4 keeps these for itself.
+        let internal = (status.f_blocks / 50).min(4096);
+        free_blocks = free_blocks.max(status.f_bfree.saturating_sub(internal));
+    }
     Ok(FileSystemSpace {
-        free_bytes: status.f_bavail.saturating_mul(status.f_frsize),
+        free_bytes: free_blocks.saturating_mul(status.f_frsize),
         total_bytes: status.f_blocks.saturating_mul(status.f_frsize),
     })
 }

@@ -422,6 +422,10 @@ impl Store for RaftStore {
         self.checked(self.core.state.range(&range, at, limit))
     }
 
+    fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError> {
+        self.checked(self.core.state.count(range, at))
+    }
+
     fn changes(
         &self,
         range: &Range,
@@ -480,16 +484,7 @@ impl Store for RaftStore {
     }
 
     fn growth_refusal(&self) -> Option<String> {
-        let bytes = self.core.hashes.summary().bytes;
-        let (quota, remedy) = self.core.effective_quota();
-        if bytes >= quota {
-            let [bytes, quota] = [bytes, quota].map(|bytes| bytes.div_ceil(1 << 20));
-            return Some(format!(
-                "the store has {bytes} MiB, and its quota is {quota} MiB: delete objects, or {remedy}"
-            ));
-        }
-        let remedy = "the disks of the masters are full: free space on them, or delete objects";
-        self.core.are_disks_full().then(|| remedy.to_owned())
+        self.core.growth_refusal()
     }
 
     async fn member_names(&self) -> Vec<String> {
@@ -515,6 +510,8 @@ impl Store for RaftStore {
             expired_total: counters.expired.load(Ordering::Relaxed),
             state_bytes: self.core.hashes.summary().bytes,
             quota_bytes: self.core.effective_quota().0,
+            memory_bytes: self.core.memory.state_bytes(),
+            memory_quota_bytes: self.core.memory.state_quota_bytes(),
             disk_free_bytes: self.core.disk.measure().free_bytes,
             leader_changes_total: counters.leader_changes.load(Ordering::Relaxed),
             hash_checks_total: counters.hash_checks.load(Ordering::Relaxed),

@@ -48,7 +48,8 @@ pub trait Store: Send + Sync + 'static {
     fn get(&self, key: &[u8], at: Option<Revision>) -> Result<Option<KeyValue>, StoreError>;
 
     /// Reads the first `limit` keys of a range (0: all) from this master's applied state, or from
-    /// its state at an earlier revision.
+    /// its state at an earlier revision. With a limit, the page also ends when it has
+    /// [`PAGE_BYTES_MAX`](crate::limits::PAGE_BYTES_MAX).
     ///
     /// # Errors
     /// [`StoreError::Compacted`] or [`StoreError::FutureRevision`] if this master does not have
@@ -59,6 +60,12 @@ pub trait Store: Send + Sync + 'static {
         at: Option<Revision>,
         limit: usize,
     ) -> Result<RangePage, StoreError>;
+
+    /// Counts the keys of a range, which takes as long as reading them.
+    ///
+    /// # Errors
+    /// As [`Store::range`].
+    fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError>;
 
     /// Reads the changes of a range in the revisions `from..=to`, one page of them. The next page
     /// starts at [`ChangePage::next`]; the last one was read when that is greater than `to`.
@@ -95,7 +102,8 @@ pub trait Store: Send + Sync + 'static {
     /// Watches the leadership. Leader-only tasks run while [`Leadership::is_leader`] is true.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Why the state must not grow: it has reached its quota, or the disks of a quorum are full.
+    /// Why the state must not grow: it has reached its quota, the disks of a quorum are full, or
+    /// the memory of a master is.
     /// The store still accepts transactions, because only callers know which ones are essential.
     fn growth_refusal(&self) -> Option<String> {
         None

@@ -1,11 +1,14 @@
 //! The types of the store's interface: revisions, key-values, transactions, changes and ranges.
 
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::limits::PAGE_BYTES_MAX;
 
 /// A version of the whole store. Every transaction that changes something gets the next revision,
 /// so revisions have no gaps.
@@ -223,8 +226,30 @@ pub struct RangePage {
     pub revision: Revision,
     /// Whether there are keys after this page.
     pub more: bool,
-    /// The number of keys after this page.
-    pub remaining: u64,
+}
+
+impl RangePage {
+    pub(crate) fn new(revision: Revision) -> RangePage {
+        RangePage {
+            kvs: Vec::new(),
+            revision,
+            more: false,
+        }
+    }
+
+    /// A function that adds a key-value, and breaks at the first one that does not fit.
+    pub(crate) fn filler(&mut self, limit: usize) -> impl FnMut(KeyValue) -> ControlFlow<()> {
+        let mut bytes = 0;
+        move |kv| {
+            self.more = limit > 0 && (self.kvs.len() == limit || bytes >= PAGE_BYTES_MAX);
+            if self.more {
+                return ControlFlow::Break(());
+            }
+            bytes += kv.value.len();
+            self.kvs.push(kv);
+            ControlFlow::Continue(())
+        }
+    }
 }
 
 /// A page of the changes of a range.

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_api::KubernetesVersion;
-use kontiki_host::cgroups::{Cgroups, KernelCgroups};
+use kontiki_host::cgroups::{CgroupLimits, Cgroups, KernelCgroups};
+
+use crate::wait;
 
 /// Lines of a log that are shown after a failure.
 const LOG_LINES: usize = 40;
@@ -156,6 +158,66 @@ pub fn available_memory_kib() -> Result<u64> {
     let amount = info.lines().find_map(|l| l.strip_prefix("MemAvailable:"));
     let kib = amount.and_then(|a| a.split_whitespace().next()?.parse().ok());
     kib.context("/proc/meminfo has MemAvailable")
+}
+
+/// A cgroup with a limit of memory. Dropping it kills its processes.
+#[derive(Debug)]
+pub struct MemoryLimit {
+    group: String,
+    scripts: tempfile::TempDir,
+}
+
+impl MemoryLimit {
+    /// An empty group.
+    ///
+    /// # Errors
+    /// The kernel refuses it.
+    pub fn new(mib: u64) -> Result<MemoryLimit> {
+        let scripts = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
+        let name = scripts.path().file_name().context("it has a name")?;
+        let group = format!("/{}", name.display());
+        let limits = CgroupLimits {
+            memory_max_bytes: Some(mib << 20),
+            may_swap: Some(false),
+            ..CgroupLimits::default()
+        };
+        KernelCgroups::default().apply(&group, &limits)?;
+        Ok(MemoryLimit { group, scripts })
+    }
+
+    fn procs_file(&self) -> String {
+        let is_v2 = KernelCgroups::default().is_cgroup_v2();
+        let hierarchy = if is_v2 { "" } else { "/memory" };
+        format!("/sys/fs/cgroup{hierarchy}{}/cgroup.procs", self.group)
+    }
+
+    /// Moves a process into the group. The memory that it has already does not count.
+    ///
+    /// # Errors
+    /// There is no such process.
+    pub fn add(&self, pid: u32) -> Result<()> {
+        Ok(std::fs::write(self.procs_file(), pid.to_string())?)
+    }
+
+    /// A script that runs a program in the group.
+    ///
+    /// # Errors
+    /// It cannot be written.
+    pub fn wrap(&self, program: &Path) -> Result<std::path::PathBuf> {
+        let script = (self.scripts.path()).join(program.file_name().context("it has a name")?);
+        let (procs, program) = (self.procs_file(), program.display());
+        let text = format!("#!/bin/sh\necho $$ > {procs} && exec '{program}' \"$@\"\n");
+        kontiki_base::files::replace(&script, text, 0o755)?;
+        Ok(script)
+    }
+}
+
+impl Drop for MemoryLimit {
+    fn drop(&mut self) {
+        let remove = || Ok(KernelCgroups::default().remove(&self.group)?);
+        let removed = wait::until("the cgroup is empty", Duration::from_secs(20), remove);
+        check_clean_up(removed.map(|()| String::new()));
+    }
 }
 
 /// A child process that is killed when this is dropped.

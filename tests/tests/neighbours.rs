@@ -2,6 +2,7 @@
 
 mod full_disk;
 mod isolation;
+mod master_memory;
 mod reservation;
 mod shutdown;
 

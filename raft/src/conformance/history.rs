@@ -64,7 +64,11 @@ pub(super) async fn ranges_are_read_in_pages(store: &impl Store) {
     }
     let range = Range::prefix("/p/");
     let first = store.range(range.clone(), None, 3).unwrap();
-    assert_eq!((first.more, first.remaining), (true, 4));
+    let remaining = |page: &crate::RangePage| {
+        let rest = range.after(&page.kvs.last().expect("it is not empty").key);
+        store.count(&rest, Some(page.revision)).unwrap()
+    };
+    assert_eq!((first.more, remaining(&first)), (true, 4));
     commit(
         store,
         vec![delete("/p/4"), put("/p/5", "new"), put("/p/31", "new")],
@@ -85,13 +89,21 @@ pub(super) async fn ranges_are_read_in_pages(store: &impl Store) {
             .unwrap();
         assert!(page.kvs.iter().all(|kv| kv.value == "old"), "{page:?}");
         keys.extend(page.kvs.iter().map(|kv| kv.key.clone()));
-        assert_eq!(page.remaining as usize, 7 - keys.len());
+        assert_eq!(remaining(&page) as usize, 7 - keys.len());
     }
     let expected: Vec<String> = (0..7).map(|n| format!("/p/{n}")).collect();
     assert_eq!(keys, expected);
 
-    let now = store.range(range, None, 0).unwrap();
-    assert_eq!((now.kvs.len(), now.more, now.remaining), (7, false, 0));
+    let now = store.range(range.clone(), None, 0).unwrap();
+    assert_eq!((now.kvs.len(), now.more, remaining(&now)), (7, false, 0));
+    let large = "x".repeat(crate::limits::PAGE_BYTES_MAX / 2);
+    for key in ["/r/a", "/r/b", "/r/c"] {
+        commit(store, vec![put(key, &large)]).await;
+    }
+    for (limit, keys) in [(3, 2), (0, 3)] {
+        let page = store.range(Range::prefix("/r/"), None, limit).unwrap();
+        assert_eq!((page.kvs.len(), page.more), (keys, keys < 3));
+    }
     let between = store
         .range(Range::between("/p/2", "/p/4"), None, 0)
         .unwrap();

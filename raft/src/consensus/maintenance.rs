@@ -23,8 +23,7 @@ use super::{Raft, propose};
 use crate::command::RaftCommand;
 use crate::consensus::type_config::LogId;
 use crate::limits::{
-    EXPIRE_INTERVAL_MIN, EXPIRE_KEYS_MAX, GC_ROWS_MAX, LOG_EXTENT_AGE_MAX,
-    LOG_RETENTION_SILENCE_MAX,
+    EXPIRE_INTERVAL_MIN, GC_ROWS_MAX, LOG_EXTENT_AGE_MAX, LOG_RETENTION_SILENCE_MAX,
 };
 use crate::platform::{self, byte_limit_scaled_in_simulation};
 use crate::{Revision, StoreError};
@@ -141,7 +140,7 @@ impl Maintenance {
         if round.may_expire && signals.next_expiry_ms.load(Ordering::Acquire) <= time_ms {
             let command = RaftCommand::Expire {
                 time_ms,
-                keys_max: EXPIRE_KEYS_MAX,
+                keys_max: self.core.state.expiry_batch_len(time_ms)?,
             };
             propose::propose_locally(raft, command).await?;
             self.reload_next_expiry()?;

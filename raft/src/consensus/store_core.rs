@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use kontiki_cost::{MemoryShortage, ProcessMemory};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -40,8 +41,7 @@ pub(crate) struct StoreCore {
     pub(crate) data_dir: PathBuf,
     pub(crate) disk: DiskSpace,
     quota_bytes: u64,
-    /// The size of the state for which the machine's memory suffices.
-    memory_quota_bytes: u64,
+    pub(crate) memory: Arc<ProcessMemory>,
     pub(crate) hashes: StateHashes,
     /// What the leader has last concluded about the members.
     pub(crate) findings: watch::Sender<Findings>,
@@ -77,9 +77,6 @@ impl StoreCore {
         let observers = Arc::new(Observers::default());
         // Sets the published revision, without any changes to deliver.
         observers.publish(&[], applied.progress.revision);
-        // A store that has grown under an earlier release, or on a larger machine, needs room for
-        // replacement pods.
-        let grown_bytes = (hashes.summary().bytes / 4 * 5).min(config.memory_bytes / 2);
         let core = StoreCore {
             health: StoreHealth::new(data_dir.clone(), identity.node_id),
             identity,
@@ -96,7 +93,7 @@ impl StoreCore {
             data_dir,
             disk,
             quota_bytes: config.quota_bytes,
-            memory_quota_bytes: grown_bytes.max(config.memory_bytes / 4),
+            memory: Arc::clone(&config.memory),
             hashes,
             findings: watch::Sender::default(),
             timing: Arc::new(Timing::new(config)),
@@ -139,22 +136,47 @@ impl StoreCore {
             .or(is_full.then_some(MemberProblem::DiskFull))
     }
 
-    /// The quota, as far as this member's disk and memory have room for it, and how to raise it.
+    /// The quota, as far as this member's disk has room for it, and how to raise it.
     pub(crate) fn effective_quota(&self) -> (u64, &'static str) {
         let disk_bytes = self.disk.budget().state_bytes();
-        let limits = [
-            (
-                disk_bytes,
-                "enlarge the disks of the masters, which limit the quota",
+        if disk_bytes < self.quota_bytes {
+            let remedy = "enlarge the disks of the masters, which limit the quota";
+            return (disk_bytes, remedy);
+        }
+        (self.quota_bytes, "raise store.quota in the ClusterConfig")
+    }
+
+    /// See [`Store::growth_refusal`](crate::Store::growth_refusal).
+    pub(crate) fn growth_refusal(&self) -> Option<String> {
+        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        let (bytes, (quota, remedy)) = (self.hashes.summary().bytes, self.effective_quota());
+        if bytes >= quota {
+            let (bytes, quota) = (mib(bytes), mib(quota));
+            return Some(format!(
+                "the store has {bytes} MiB, and its quota is {quota} MiB: delete objects, or {remedy}"
+            ));
+        }
+        if self.are_disks_full() {
+            let remedy = "the disks of the masters are full: free space on them, or delete objects";
+            return Some(remedy.to_owned());
+        }
+        Some(match self.memory.shortage()? {
+            MemoryShortage::State {
+                bytes,
+                quota_bytes,
+                smaller_peer,
+            } => format!(
+                "the objects take {} MiB of each master's memory, and their quota is {} MiB: delete objects, or add memory to {}",
+                mib(bytes),
+                mib(quota_bytes),
+                smaller_peer.as_deref().unwrap_or("the masters")
             ),
-            (
-                self.memory_quota_bytes,
-                "add memory to the masters, which limits the quota",
+            MemoryShortage::Resident { bytes, limit_bytes } => format!(
+                "a master uses {} of its {} MiB of memory: add memory, or delete objects and restart it",
+                mib(bytes),
+                mib(limit_bytes)
             ),
-        ];
-        let configured = (self.quota_bytes, "raise store.quota in the ClusterConfig");
-        let lower = |a, b| std::cmp::min_by_key(a, b, |limit: &(u64, &str)| limit.0);
-        limits.into_iter().fold(configured, lower)
+        })
     }
 
     /// Whether the history has to be compacted before its interval has passed.

@@ -7,6 +7,7 @@
 //!
 //! Each read first *pins* the database, which keeps it open even if it is replaced meanwhile.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ use super::state::{ChangeRow, StoreProgress, StoredState, decode_record, read_pr
 use super::{ColumnFamily, DbView, PinnedDb, ReadView, RowIterator, Rows, keys};
 use crate::codec;
 use crate::error::corruption_error;
+use crate::limits::PAGE_BYTES_MAX;
 use crate::observers::{History, ScanCallback, StatePart};
 use crate::storage::record::Record;
 use crate::{ChangePage, KeyValue, Range, RangePage, Revision, StoreChange, StoreError};
@@ -37,24 +39,20 @@ impl StoredState {
         let db = self.db.pin_current_database();
         let view = self.view(&db)?;
         let revision = at.unwrap_or(view.revision);
-        view.check_readable(revision)?;
-        let limit = if limit == 0 { usize::MAX } else { limit };
-        let mut page = RangePage {
-            kvs: Vec::new(),
-            revision,
-            more: false,
-            remaining: 0,
-        };
-        if range.is_empty() {
-            return Ok(page);
-        }
-        if revision == view.revision {
-            view.read_current_page(range, limit, &mut page)?;
-        } else {
-            view.read_page_at(range, revision, limit, &mut page)?;
-        }
-        page.more = page.remaining > 0;
+        let mut page = RangePage::new(revision);
+        view.visit(range, revision, &mut page.filler(limit))?;
         Ok(page)
+    }
+
+    pub(crate) fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError> {
+        let db = self.db.pin_current_database();
+        let view = self.view(&db)?;
+        let mut count = 0;
+        view.visit(range, at.unwrap_or(view.revision), &mut |_| {
+            count += 1;
+            ControlFlow::Continue(())
+        })?;
+        Ok(count)
     }
 
     /// A consistent view, with its own revisions: the database may have been replaced, or
@@ -73,6 +71,9 @@ impl StoredState {
         })
     }
 }
+
+/// Gets the key-values of a range, until it breaks.
+type Visitor<'a> = &'a mut dyn FnMut(KeyValue) -> ControlFlow<()>;
 
 struct RevisionView<'a> {
     snapshot: DbView<'a>,
@@ -115,37 +116,32 @@ impl RevisionView<'_> {
         self.snapshot.rows(family, end)
     }
 
-    fn read_current_page(
-        &self,
-        range: &Range,
-        limit: usize,
-        page: &mut RangePage,
-    ) -> Result<(), StoreError> {
+    fn visit(&self, range: &Range, at: Revision, visit: Visitor<'_>) -> Result<(), StoreError> {
+        self.check_readable(at)?;
+        if range.is_empty() {
+            Ok(())
+        } else if at == self.revision {
+            self.visit_current(range, visit)
+        } else {
+            self.visit_at(range, at, visit)
+        }
+    }
+
+    fn visit_current(&self, range: &Range, visit: Visitor<'_>) -> Result<(), StoreError> {
         let mut rows = self.rows(
             ColumnFamily::Current,
             range.end.as_ref().map(|end| end.to_vec()),
         );
         rows.seek(&range.start);
-        while let Some((key, value)) = rows.item() {
-            if page.kvs.len() < limit {
-                let record = decode_record(value)?;
-                page.kvs
-                    .push(record.into_key_value(Bytes::copy_from_slice(key)));
-            } else {
-                page.remaining += 1;
+        while let Some(kv) = next_kv(&mut rows)? {
+            if visit(kv).is_break() {
+                break;
             }
-            rows.next();
         }
-        check_status(&rows)
+        Ok(())
     }
 
-    fn read_page_at(
-        &self,
-        range: &Range,
-        at: Revision,
-        limit: usize,
-        page: &mut RangePage,
-    ) -> Result<(), StoreError> {
+    fn visit_at(&self, range: &Range, at: Revision, visit: Visitor<'_>) -> Result<(), StoreError> {
         let mut current = self.rows(
             ColumnFamily::Current,
             range.end.as_ref().map(|end| end.to_vec()),
@@ -187,12 +183,10 @@ impl RevisionView<'_> {
                 }
                 current.next();
             }
-            if let Some(record) = record.filter(|record| record.mod_revision <= at) {
-                if page.kvs.len() < limit {
-                    page.kvs.push(record.into_key_value(Bytes::from(key)));
-                } else {
-                    page.remaining += 1;
-                }
+            if let Some(record) = record.filter(|record| record.mod_revision <= at)
+                && visit(record.into_key_value(Bytes::from(key))).is_break()
+            {
+                break;
             }
         }
         check_status(&current)?;
@@ -318,12 +312,12 @@ impl History for StoredState {
         // The key of a change is its revision and its position in the transaction.
         rows.seek(keys::change(from, 0));
         let mut changes = Vec::new();
-        let mut rows_read = 0;
+        let (mut rows_read, mut bytes) = (0, 0);
         let mut last = from;
         while let Some((row, value)) = rows.item() {
             let revision = keys::change_revision(row)
                 .ok_or_else(|| corruption_error("a change row", &"its key is too short"))?;
-            if rows_read >= rows_max && revision > last {
+            if (rows_read >= rows_max || bytes >= PAGE_BYTES_MAX) && revision > last {
                 return Ok(ChangePage {
                     changes,
                     next: revision,
@@ -334,7 +328,15 @@ impl History for StoredState {
             let change: ChangeRow =
                 codec::decode(value).map_err(|error| corruption_error("a change row", &error))?;
             if range.contains(&change.key) {
-                changes.push(Arc::new(view.change(revision, change)?));
+                let change = view.change(revision, change)?;
+                let previous = change.previous.as_ref().map(|kv| &kv.value);
+                bytes += change
+                    .value
+                    .iter()
+                    .chain(previous)
+                    .map(Bytes::len)
+                    .sum::<usize>();
+                changes.push(Arc::new(change));
             }
             rows.next();
         }

@@ -14,6 +14,7 @@ use super::{ColumnFamily, Db, DbView, ReadView, RowIterator, WriteBatch, keys};
 use crate::codec;
 use crate::consensus::type_config::{LogId, SnapshotMeta, StoredMembership};
 use crate::error::corruption_error;
+use crate::limits::{APPLY_BATCH_BYTES_MAX, EXPIRE_KEYS_MAX};
 use crate::storage::record::Record;
 use crate::transaction::{Effect, StateView};
 use crate::{Revision, StoreError};
@@ -124,6 +125,20 @@ impl StoredState {
             .expired_keys(u64::MAX, 1)?
             .first()
             .map(|(deadline, _)| *deadline))
+    }
+
+    /// How many keys one entry may expire at `now_ms`. All their values are in memory meanwhile.
+    pub(crate) fn expiry_batch_len(&self, now_ms: u64) -> Result<u32, StoreError> {
+        let mut bytes = 0;
+        for (count, (_, key)) in (1..).zip(self.expired_keys(now_ms, EXPIRE_KEYS_MAX as usize)?) {
+            let length = self.db.get(ColumnFamily::Current, &key, <[u8]>::len);
+            let length = length.map_err(|error| StoreError::storage("reading a key", error))?;
+            bytes += length.unwrap_or(0);
+            if bytes >= APPLY_BATCH_BYTES_MAX {
+                return Ok(count);
+            }
+        }
+        Ok(EXPIRE_KEYS_MAX)
     }
 
     /// The keys whose time to live ends at `now_ms` or before, earliest first, as

@@ -103,7 +103,9 @@ impl Model {
                 .filter(|kv| range.contains(&kv.key))
                 .collect();
             assert_eq!(page.kvs.first(), inside.first().copied());
-            assert_eq!(page.remaining, inside.len().saturating_sub(1) as u64);
+            assert_eq!(page.more, inside.len() > 1);
+            let count = store.count(&range, Some(Revision(at))).unwrap();
+            assert_eq!(count, inside.len() as u64);
         }
     }
 

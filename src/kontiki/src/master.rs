@@ -343,6 +343,7 @@ async fn start_components(
         explain: Some(|api, query| Box::pin(kontiki_why::answer(api, query))),
         audit: documents.audit,
         served_version,
+        memory: opened.memory.clone(),
         build: version::build(),
     };
     stop_on_failure(&store, tasks);
@@ -366,6 +367,8 @@ async fn start_components(
     );
     operator.connect(&api, snapshots.clone());
     let monitor = Monitor {
+        name: config.node.name.clone(),
+        memory: opened.memory,
         store: store.clone(),
         events: NodeEvents::start(
             kontiki_apiserver::STORE_EVENT_SOURCE,

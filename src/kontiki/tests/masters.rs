@@ -66,6 +66,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         admission: AdmissionConfiguration::default(),
         custom_endpoints: None,
         audit: None,
+        memory: Arc::default(),
         build: kontiki_base::BuildInfo::default(),
     };
     let tasks = Tasks::default();

@@ -42,6 +42,8 @@ const PARTS: &[&str] = &[
     "scale",
     "master",
     "nodes",
+    "memory",
+    "changes",
     "gateway",
     "lifecycle",
     "dashboard",
@@ -63,6 +65,8 @@ struct Options {
     parts: Vec<String>,
     /// The steps of the part `scale`.
     steps: Vec<String>,
+    /// The cases of the part `changes`; all if it is empty.
+    kinds: Vec<String>,
     /// Overrides each step's number of fake nodes.
     nodes: Option<u64>,
 }
@@ -95,11 +99,12 @@ fn usage() -> String {
         "Usage: bench [OPTIONS]
 
   --kontiki FILE    the program to measure [default: kontiki]
-  --baseline FILE   an earlier build, for the parts summary, server, instructions, definitions, master and nodes
-  --reference FILE  a kube-apiserver to measure beside it; the parts summary and master need the other programs of Kubernetes in its directory
+  --baseline FILE   an earlier build, for the parts summary, server, instructions, definitions, master, nodes and memory
+  --reference FILE  a kube-apiserver to measure beside it; the parts summary, master and memory need the other programs of Kubernetes in its directory
   --only PARTS      the parts to measure [default: {parts}]
   --ha              the same as --only {ha_parts}
   --steps STEPS     the steps of the part scale [default: {steps}]
+  --kinds NAMES     the cases of the part changes [default: all]
   --nodes N         the fake nodes of these steps and of the part nodes [default: a number for each step]
   --dir DIR         the directory for profiles and the data of the --ha parts [default: the temporary directory]
   --seconds N       for how long a rate is measured [default: 10]
@@ -120,6 +125,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
             .iter()
             .map(|s| (*s).to_owned())
             .collect(),
+        kinds: Vec::new(),
         nodes: None,
         parts: PARTS.iter().map(|p| (*p).to_owned()).collect(),
     };
@@ -134,6 +140,7 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
             "--seconds" => options.measurement_duration = Duration::from_secs(value()?.parse()?),
             "--megabytes" => options.megabytes = value()?.parse()?,
             "--steps" => options.steps = value()?.split(',').map(str::to_owned).collect(),
+            "--kinds" => options.kinds = value()?.split(',').map(str::to_owned).collect(),
             "--nodes" => {
                 let nodes = value()?.parse().ok().filter(|n| (1..=5000).contains(n));
                 options.nodes = Some(nodes.context("--nodes takes a number from 1 to 5000")?);
@@ -156,7 +163,7 @@ fn check_programs(options: &Options) -> Result<()> {
     if let Some(apiserver) = &options.upstream_apiserver {
         let has = |part| options.parts.iter().any(|p| p == part);
         let mut beside = Vec::new();
-        if has("summary") || has("master") {
+        if has("summary") || has("master") || has("memory") {
             beside.extend(["kube-controller-manager", "kube-scheduler"]);
         }
         if has("summary") {
@@ -192,6 +199,8 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "scale" => scale::run(&o.kontiki, &o.steps, o.nodes, o.measurement_duration, print),
         "master" => scale::compare(programs, o.measurement_duration, print),
         "nodes" => scale::compare_at_rest(programs, o.nodes, o.measurement_duration, print),
+        "memory" => scale::memory::run(programs, print),
+        "changes" => scale::changes::run(&o.kontiki, &o.kinds, print),
         "summary" => scale::summary::run(programs, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),

@@ -5,7 +5,9 @@
 //! with the master, so the CPU time of both is printed. Each step starts a lab: a local cluster of
 //! `kontiki lab`.
 
+pub mod changes;
 mod cluster;
+pub mod memory;
 mod outages;
 pub mod summary;
 mod upstream_worker;

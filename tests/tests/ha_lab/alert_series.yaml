@@ -14,6 +14,9 @@ KontikiStoreDiskSlow:
 KontikiStoreAlmostFull:
   'kontiki_store_size_bytes': '9x30'
   'kontiki_store_quota_bytes': '10x30'
+KontikiMasterMemoryAlmostFull:
+  'kontiki_store_memory_bytes': '9x30'
+  'kontiki_store_memory_quota_bytes': '10x30'
 KontikiStoreFull:
   'kontiki_store_is_full': '1x30'
 KontikiStoresDiffer:

@@ -408,18 +408,16 @@ async fn growth_is_refused_from_the_quota_on_until_keys_are_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_memory_limits_the_quota_and_leaves_a_grown_store_some_room() {
-    let mut cluster = TestCluster::new();
+async fn the_memory_of_the_smallest_master_limits_growth() {
+    let memory = kontiki_cost::ProcessMemory::measured_by(4 << 30, || 500 << 20);
+    let (mut cluster, memory) = (TestCluster::new(), std::sync::Arc::new(memory));
     cluster
-        .start_member_with(Bootstrap::NewCluster, |config| config.memory_bytes = 4000)
+        .start_member_with(Bootstrap::NewCluster, |c| c.memory = memory.clone())
         .await;
-    cluster.put(0, "large", &"x".repeat(1000)).await;
-    let refusal = cluster.store(0).growth_refusal();
-    assert!(refusal.unwrap().contains("add memory"));
-    for (memory_bytes, is_refused) in [(4000, false), (2000, true)] {
-        cluster.stop(0).await;
-        cluster.config_mut(0).memory_bytes = memory_bytes;
-        cluster.restart(0).await;
-        assert_eq!(cluster.store(0).growth_refusal().is_some(), is_refused);
-    }
+    assert_eq!(cluster.store(0).growth_refusal(), None);
+    memory.record_smallest_peer(Some((1 << 30, "small".into())));
+    let refusal = cluster.store(0).growth_refusal().unwrap();
+    assert!(refusal.ends_with("add memory to small"), "{refusal}");
+    // Only the caller knows which writes are essential.
+    cluster.put(0, "lease", "x").await;
 }

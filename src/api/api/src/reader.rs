@@ -80,6 +80,10 @@ pub trait ObjectReader: Send + Sync {
         });
         is_found
     }
+    /// The size of all that the store holds.
+    fn stored_bytes(&self) -> u64 {
+        0
+    }
     /// The range of node ports for Services.
     fn node_port_range(&self) -> RangeInclusive<i64> {
         30000..=32767

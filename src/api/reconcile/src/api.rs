@@ -77,6 +77,9 @@ pub struct ListParams {
     /// Asks for only the fields of Nodes that `PeerNodeView` has, and for no events about others.
     /// A server may ignore it.
     pub is_reduced: bool,
+    /// Says that only the metadata is read, without labels, annotations and managed fields. The
+    /// in-process API then reads no large object from the disk, and converts none.
+    pub is_ownership_only: bool,
 }
 
 /// A page of a list. Objects are JSON.
@@ -103,6 +106,8 @@ pub struct WatchParams {
     pub resource_version: String,
     /// See [`ListParams::is_reduced`].
     pub is_reduced: bool,
+    /// See [`ListParams::is_ownership_only`].
+    pub is_ownership_only: bool,
 }
 
 /// An event of a watch. Objects are JSON with their resourceVersion.

@@ -20,6 +20,9 @@ use crate::api::Api;
 
 /// The fields of an object that a component reads. Deserialization skips all others.
 pub trait View: DeserializeOwned + Send + Sync + 'static {
+    /// See [`ListParams::is_ownership_only`](crate::ListParams::is_ownership_only).
+    const IS_OWNERSHIP_ONLY: bool = false;
+
     /// The object's metadata. The garbage collector relies on its owners and finalizers.
     fn metadata(&self) -> &ObjectMeta;
 }

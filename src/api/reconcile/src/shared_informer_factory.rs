@@ -37,7 +37,13 @@ fn ownership<'de, D: serde::Deserializer<'de>>(from: D) -> Result<ObjectMeta, D:
     Ok(metadata)
 }
 
-crate::impl_view!(OwnershipView);
+impl View for OwnershipView {
+    const IS_OWNERSHIP_ONLY: bool = true;
+
+    fn metadata(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+}
 
 /// A change of an object of any kind, with its current or last metadata.
 #[derive(Clone, Copy, Debug)]

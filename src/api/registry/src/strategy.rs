@@ -290,6 +290,12 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether its objects hold data that the server does not act on. The cache reads large ones from
+    /// the store, as it does large custom resources.
+    fn carries_data(&self) -> bool {
+        false
+    }
+
     /// The stored JSON of typical objects, if the cache is to keep the objects compressed. That
     /// suits a kind with many similar objects that are seldom read.
     fn compression_dictionary(&self) -> Option<&'static str> {

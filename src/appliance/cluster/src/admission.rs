@@ -17,7 +17,7 @@ use crate::config::ClusterConfig;
 use crate::machine::Machine;
 use crate::volumes::{self, HeldVolumes};
 use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
-use kontiki_config::Settings;
+use kontiki_config::{Settings, StoreSettings};
 
 /// The longest name of a release that Helm accepts.
 const RELEASE_NAME_LENGTH_MAX: usize = 53;
@@ -68,6 +68,7 @@ pub fn check(
             let mut warnings = check_change(&old, &new)?;
             let settings = new.spec.settings.or(&old.status.fixed);
             check_settings(&settings, &Settings::default())?;
+            check_quota(&old.spec.settings, &settings, write.objects.stored_bytes())?;
             let is_missing = |name: &String| {
                 write
                     .objects
@@ -115,6 +116,19 @@ pub fn check(
         }
         _ => Ok(Vec::new()),
     }
+}
+
+/// A quota that is exceeded at once would keep the replacements of pods from being created.
+fn check_quota(old: &Settings, new: &Settings, stored_bytes: u64) -> Result<(), WriteRefusal> {
+    let [old, new] = [old, new].map(|settings| settings.get_or_default(StoreSettings::quota));
+    if new == old || new.0.unsigned_abs() > stored_bytes {
+        return Ok(());
+    }
+    Err(WriteRefusal(format!(
+        "spec.store.quota: the store has {} MiB, which is more than {} MiB: choose a higher quota, or delete objects first",
+        stored_bytes.div_ceil(1 << 20),
+        new.0 >> 20
+    )))
 }
 
 /// The part of [`check`] that needs only the two versions of the ClusterConfig.

@@ -3,6 +3,7 @@
 //! Entry points: [`RequestBudget::run`] and [`RequestBudget::run_async`] run code with a budget.
 //! Code whose work grows with its input calls [`step`] or [`charge`]. A program installs
 //! [`CountingAllocator`], so that every allocation counts, also those of libraries.
+//! [`ProcessMemory`] divides the memory of the whole process.
 //!
 //! A unit of *work* is one allocated byte, or about a nanosecond of an optimised build. It is
 //! counted, not timed: a slow or busy machine accepts the same requests as a fast one.
@@ -19,10 +20,12 @@ mod allocator;
 mod budget;
 mod lazy;
 mod locks;
+mod process_memory;
 
-pub use allocator::{Allocations, CountingAllocator};
+pub use allocator::{Allocations, CountingAllocator, heap_bytes};
 pub use budget::{
     BudgetExceeded, RequestBudget, STEP_WORK, charge, exempt, grant, renew, reserve, step,
 };
 pub use lazy::Lazy;
 pub use locks::{Counted, Held, Mutex, RwLock};
+pub use process_memory::{MemoryShortage, ProcessMemory, Reservation, Share};

@@ -61,6 +61,14 @@ pub fn release_program_pages() {
     unsafe { libc::dl_iterate_phdr(Some(release), std::ptr::null_mut()) };
 }
 
+/// The resident memory of this process that no file backs; zero without `/proc`.
+pub fn anonymous_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let mut pages = text.split(' ').skip(1).map(|n| n.parse().unwrap_or(0_u64));
+    let (resident, shared) = (pages.next().unwrap_or(0), pages.next().unwrap_or(0));
+    resident.saturating_sub(shared) * page_bytes()
+}
+
 #[allow(unsafe_code, reason = "only libc has getauxval")]
 fn page_bytes() -> u64 {
     // SAFETY: `getauxval` takes no pointers.

@@ -26,6 +26,7 @@ const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct OpenedStore {
     pub(crate) store: Arc<RaftStore>,
     pub(crate) certificates: MasterCertificates,
+    pub(crate) memory: Arc<kontiki_cost::ProcessMemory>,
     /// Whether this start has created the cluster.
     pub(crate) is_new: bool,
 }
@@ -166,7 +167,7 @@ async fn open_undiagnosed(
         OpenMode::Join { cluster, seeds } => (Some(cluster), Bootstrap::Join(seeds)),
         OpenMode::Existing => (None, Bootstrap::RefuseEmptyDirectory),
     };
-    let memory = rustix::system::sysinfo();
+    let memory = Arc::new(kontiki_monitoring::master_memory());
     let opening = RaftStore::open(StoreConfig {
         cluster,
         bootstrap,
@@ -179,7 +180,7 @@ async fn open_undiagnosed(
         heartbeat: config.store.heartbeat_interval,
         election_timeout_max: config.store.election_timeout_max,
         quota_bytes: config.store.quota.0.unsigned_abs(),
-        memory_bytes: memory.totalram * u64::from(memory.mem_unit),
+        memory: memory.clone(),
         peer_hints: peer_addresses(config),
         // The empty cluster id is a placeholder, which the field `cluster` above replaces.
         ..StoreConfig::new(config.dirs().store(), "")
@@ -210,6 +211,7 @@ async fn open_undiagnosed(
     Ok(OpenedStore {
         store: Arc::new(store),
         certificates,
+        memory,
         is_new,
     })
 }

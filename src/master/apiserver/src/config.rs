@@ -88,6 +88,8 @@ pub struct ApiServerConfig {
     pub audit: Option<AuditConfig>,
     /// The version of Kubernetes to serve. It can change while the server runs.
     pub served_version: ServedVersion,
+    /// The memory of the process, of which caches and requests get shares.
+    pub memory: Arc<kontiki_cost::ProcessMemory>,
     /// What `/version` reports about the program.
     pub build: BuildInfo,
 }

@@ -8,7 +8,7 @@
 //! Replies hold the bytes and entries of the watch cache; the caller encodes them.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -24,6 +24,7 @@ use kontiki_auth::serviceaccount::ServiceAccountTokens;
 use kontiki_cost::RequestBudget;
 use kontiki_json::Value;
 use kontiki_listener::RequestBody;
+use tokio::sync::OwnedSemaphorePermit;
 
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::egress::aggregator::Aggregator;
@@ -48,6 +49,8 @@ mod subresources;
 
 /// The maximum size of a request body (upstream's `MaxRequestBodyBytes`).
 const BODY_BYTES_MAX: usize = 3 << 20;
+/// With it, a list or watch of this process gets custom resources as they are stored.
+pub(crate) const OWNERSHIP_ONLY_PARAMETER: &str = "ownershipOnly";
 /// Subresources that run something in a pod.
 const EXEC_SUBRESOURCES: [&str; 3] = ["exec", "attach", "portforward"];
 
@@ -300,6 +303,7 @@ impl Dispatcher {
                 .with_timeout(query.timeout())
                 .with_fence(request.fence)
                 .with_audit(request.audit),
+            large_write: OnceLock::new(),
         };
         let reply = operation.run(verb, request.method, request.body).await;
         response.webhook_time = operation.context.webhook_time();
@@ -469,6 +473,8 @@ struct AuthorizedOperation<'a> {
     content_type: &'a str,
     accepted_media_type: AcceptedMediaType,
     context: RequestContext<'a>,
+    /// Held until a write of a large object has ended.
+    large_write: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl AuthorizedOperation<'_> {
@@ -561,6 +567,12 @@ impl AuthorizedOperation<'_> {
 
     async fn read_body(&self, body: ApiRequestBody<'_>) -> Result<Bytes, ApiError> {
         let bytes = body.read().await?;
+        let stored = self.target().cached_entry().map_or(0, |entry| entry.len());
+        let permit = self.engine.large_requests.admit_write(bytes.len() + stored);
+        if let Some(permit) = permit.await {
+            // A request has one body.
+            let _ = self.large_write.set(permit);
+        }
         if let Some(audit) = self.context.audit() {
             audit.record_request_body(self.content_type, &bytes);
         }
@@ -592,23 +604,31 @@ impl AuthorizedOperation<'_> {
     async fn get(&self) -> Result<Reply, ApiError> {
         let revision = parse_revision(self.query.get("resourceVersion"))?;
         let entry = self.engine.get(self.target(), revision).await?;
-        let object = entry.bytes();
+        self.engine.large_requests.admit_read(entry.is_large())?;
+        let object = entry.bytes()?;
         Ok(Reply::Object(StatusCode::OK, self.kind.clone(), object))
     }
 
     async fn list(&self) -> Result<Reply, ApiError> {
-        let options = ListOptions::from_query(self.query, self.kind)?;
-
+        let mut options = ListOptions::from_query(self.query, self.kind)?;
+        options.is_ownership_only = self.is_ownership_only();
         let list = self
             .engine
             .list(self.kind, &self.path.namespace, &options)
             .await?;
+        let reads_large = !options.is_ownership_only && list.entries.iter().any(|e| e.is_large());
+        self.engine.large_requests.admit_read(reads_large)?;
         Ok(Reply::List(self.kind.clone(), list))
+    }
+
+    fn is_ownership_only(&self) -> bool {
+        self.context.user.is_api_server() && self.query.flag(OWNERSHIP_ONLY_PARAMETER)
     }
 
     async fn watch(&self) -> Result<Reply, ApiError> {
         let mut options = WatchOptions::from_query(self.query, self.kind)?;
         options.reduction = self.accepted_media_type.transform.reduction();
+        options.is_ownership_only = self.is_ownership_only();
         if !self.path.name.is_empty() {
             options
                 .fields

@@ -29,7 +29,7 @@ use crate::kinds::conversion::Converter;
 use crate::kinds::kind::Kind;
 use crate::kinds::served_kinds::ServedKinds;
 use crate::metrics::ServerMetrics;
-use crate::storage::cache::Entry;
+use crate::storage::cache::{CacheMemory, Entry};
 use crate::storage::cache_feed::CacheFeed;
 pub(crate) use create::ensure_request_namespace;
 use kontiki_api::user::UserInfo;
@@ -47,6 +47,7 @@ mod create;
 mod delete;
 mod eviction;
 pub(crate) mod fence;
+mod large_requests;
 mod list;
 pub(crate) mod managed_fields;
 mod metadata;
@@ -254,7 +255,7 @@ pub(crate) struct TargetObject<'a> {
 
 impl TargetObject<'_> {
     /// The object in the cache, as it is stored.
-    fn cached_entry(self) -> Option<Arc<Entry>> {
+    pub(crate) fn cached_entry(self) -> Option<Arc<Entry>> {
         self.kind.cache.get(self.namespace, self.name)
     }
 }
@@ -278,6 +279,7 @@ pub(crate) struct Engine {
     clock: Arc<dyn Clock>,
     metrics: ServerMetrics,
     node_ports: (u16, u16),
+    pub(crate) large_requests: large_requests::LargeRequests,
     /// Held while a Service is written, so that concurrent writes do not allocate the same
     /// addresses and ports.
     service_lock: tokio::sync::Mutex<()>,
@@ -301,12 +303,20 @@ impl Engine {
         let rbac = Arc::new(RbacAuthorizer::default());
         let webhooks = Arc::new(WebhookConfigurations::default());
         let policies = Arc::new(AdmissionPolicies::default());
-        let kinds = ServedKinds::new(config.served_version.clone(), &rbac, &webhooks, &policies);
+        let memory = CacheMemory::new(config.memory.clone(), &store);
+        let kinds = ServedKinds::new(
+            config.served_version.clone(),
+            &rbac,
+            &webhooks,
+            &policies,
+            &memory,
+        );
         let cache = |group, plural| kinds.built_in_kind(group, plural).cache.clone();
         let converter = Converter::new(
             webhook_client.clone(),
             cache("", "services"),
             cache("discovery.k8s.io", "endpointslices"),
+            config.memory.clone(),
         );
         Engine {
             watch_replayer: watch::WatchReplayer::new(store.clone()),
@@ -327,6 +337,7 @@ impl Engine {
             clock,
             metrics,
             node_ports: config.node_ports,
+            large_requests: large_requests::LargeRequests::new(config.memory.clone()),
             service_lock: tokio::sync::Mutex::default(),
             decoded_namespaces: namespaces::DecodedNamespaces::default(),
             progress_requests: tokio::sync::watch::Sender::new(0),
@@ -537,6 +548,10 @@ impl ObjectReader for Engine {
         _: fn(&Value) -> Vec<String>,
     ) -> bool {
         self.kinds.service_allocations.is_held_by_other(key, own)
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        self.store.metrics().state_bytes
     }
 
     fn node_port_range(&self) -> std::ops::RangeInclusive<i64> {

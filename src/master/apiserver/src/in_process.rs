@@ -22,7 +22,10 @@ use kontiki_reconcile::{
 use tracing::{Instrument, Span};
 
 use crate::audit::{ObjectReference, RequestAudit, RequestMetadata};
-use crate::dispatch::{ApiRequestBody, Dispatcher, Reply, ResourceRequest, method_not_allowed};
+use crate::dispatch::{
+    ApiRequestBody, Dispatcher, OWNERSHIP_ONLY_PARAMETER, Reply, ResourceRequest,
+    method_not_allowed,
+};
 use crate::egress::resource_metrics::kubelets::KubeletConnections;
 use crate::egress::streams::StreamUpstream;
 use crate::engine::WatchItem;
@@ -186,12 +189,19 @@ pub(crate) fn call_error(e: ApiError) -> CallError {
     }
 }
 
-fn watch_event(kind: &Kind, item: WatchItem) -> WatchEvent {
+fn watch_event(kind: &Kind, item: WatchItem, is_ownership_only: bool) -> WatchEvent {
     match item {
         WatchItem::Error(e) => WatchEvent::Error(e),
         WatchItem::Bookmark { revision, .. } => WatchEvent::Bookmark(revision.to_string()),
         WatchItem::Event(delivery) => {
-            let object = kind.encode_in_served_version(delivery.object());
+            let object = match is_ownership_only {
+                true => delivery.resident_object(),
+                false => delivery.object(),
+            };
+            let object = match object {
+                Ok(object) => kind.encode_in_served_version(object),
+                Err(e) => return WatchEvent::Error(e.into()),
+            };
             match delivery.event_type {
                 EventKind::Added => WatchEvent::Added(object),
                 EventKind::Modified => WatchEvent::Modified(object),
@@ -317,19 +327,30 @@ impl Api for InProcessApi {
         let mut query = selectors(params.label_selector, params.field_selector);
         query.push(("limit", params.limit.to_string()));
         query.push(("continue", params.continue_token));
-        let query = RequestQuery::from_pairs(query);
         let path = collection_path(resource, params.namespace);
         if let Some(service) = self.extension_service(resource) {
-            return self.list_from_extension(&service, &path.uri(&query)).await;
+            let uri = path.uri(&RequestQuery::from_pairs(query));
+            return self.list_from_extension(&service, &uri).await;
         }
+        if params.is_ownership_only {
+            // All that it needs is in memory, and further pages would be read from the store.
+            query.retain(|(name, _)| *name != "limit");
+            query.push((OWNERSHIP_ONLY_PARAMETER, "true".into()));
+        }
+        let query = RequestQuery::from_pairs(query);
         let (Reply::List(kind, list), _) = self.read(&path, &query).await? else {
             return Err(call_error(method_not_allowed()));
         };
-        let entries = list.entries.iter();
+        let items = list.entries.iter().map(|entry| {
+            Ok(
+                kind.encode_in_served_version(match params.is_ownership_only {
+                    true => entry.resident_json().into_owned().bytes,
+                    false => entry.bytes()?,
+                }),
+            )
+        });
         Ok(ListPage {
-            items: entries
-                .map(|e| kind.encode_in_served_version(e.bytes()))
-                .collect(),
+            items: items.collect::<Result<_, _>>().map_err(call_error)?,
             resource_version: list.revision.to_string(),
             continue_token: list.continue_token,
         })
@@ -344,11 +365,14 @@ impl Api for InProcessApi {
         query.push(("watch", "true".into()));
         query.push(("allowWatchBookmarks", "true".into()));
         query.push(("resourceVersion", params.resource_version));
-        let query = RequestQuery::from_pairs(query);
         let path = collection_path(resource, params.namespace);
         if let Some(service) = self.extension_service(resource) {
-            return self.watch_extension(&service, &path.uri(&query)).await;
+            let uri = path.uri(&RequestQuery::from_pairs(query));
+            return self.watch_extension(&service, &uri).await;
         }
+        let is_ownership_only = params.is_ownership_only;
+        query.push((OWNERSHIP_ONLY_PARAMETER, is_ownership_only.to_string()));
+        let query = RequestQuery::from_pairs(query);
         let (Reply::Watch(kind, watch), audit) = self.read(&path, &query).await? else {
             return Err(call_error(method_not_allowed()));
         };
@@ -356,33 +380,38 @@ impl Api for InProcessApi {
             audit.log_response_started(StatusCode::OK);
         }
         let start = (kind, watch, self.dispatcher.engine.progress_requests());
-        let stream = futures::stream::unfold(start, |(kind, mut watch, mut requests)| async move {
-            let mut is_bookmark_due = requests.has_changed().unwrap_or(false);
-            let item = loop {
-                if is_bookmark_due {
-                    // `request_watch_progress` asks every watch for a bookmark. The request is
-                    // marked as seen before the bookmark's revision is read, so that a later
-                    // request gets another bookmark.
-                    requests.mark_unchanged();
-                    let item = watch.next_or_bookmark().await?;
-                    if !matches!(item, WatchItem::Bookmark { .. }) {
-                        requests.mark_changed();
+        let stream =
+            futures::stream::unfold(start, move |(kind, mut watch, mut requests)| async move {
+                let mut is_bookmark_due = requests.has_changed().unwrap_or(false);
+                let item = loop {
+                    if is_bookmark_due {
+                        // `request_watch_progress` asks every watch for a bookmark. The request is
+                        // marked as seen before the bookmark's revision is read, so that a later
+                        // request gets another bookmark.
+                        requests.mark_unchanged();
+                        let item = watch.next_or_bookmark().await?;
+                        if !matches!(item, WatchItem::Bookmark { .. }) {
+                            requests.mark_changed();
+                        }
+                        break item;
                     }
-                    break item;
-                }
-                tokio::select! {
-                    item = watch.next() => break item?,
-                    changed = requests.changed() => {
-                        changed.ok()?;
-                        // `changed` has marked the progress request as seen, but only the next
-                        // bookmark satisfies it.
-                        requests.mark_changed();
-                        is_bookmark_due = true;
+                    tokio::select! {
+                        item = watch.next() => break item?,
+                        changed = requests.changed() => {
+                            changed.ok()?;
+                            // `changed` has marked the progress request as seen, but only the next
+                            // bookmark satisfies it.
+                            requests.mark_changed();
+                            is_bookmark_due = true;
+                        }
                     }
+                };
+                let event = watch_event(&kind, item, is_ownership_only);
+                if matches!(event, WatchEvent::Error(_)) {
+                    watch.fail();
                 }
-            };
-            Some((watch_event(&kind, item), (kind, watch, requests)))
-        });
+                Some((event, (kind, watch, requests)))
+            });
         // The audit ends with the watch.
         Ok(stream.inspect(move |_| _ = &audit).boxed())
     }

@@ -293,7 +293,7 @@ impl ApiServer {
             tasks: tasks.clone(),
         });
         let resource_metrics = ResourceMetrics::new(engine.clone(), streams.clone(), tasks);
-        let flow_control = FlowControl::new(metrics);
+        let flow_control = FlowControl::new(metrics, config.memory.clone());
         let dispatcher = Arc::new(Dispatcher {
             flow_control: flow_control.clone(),
             resource_metrics,

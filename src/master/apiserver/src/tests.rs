@@ -43,6 +43,7 @@ mod served_versions;
 mod storage {
     mod encodings;
     mod encryption;
+    mod large_objects;
     mod stored_errors;
 }
 mod streams;
@@ -177,6 +178,7 @@ async fn start_configured(
         admission: AdmissionConfiguration::default(),
         custom_endpoints: None,
         audit: None,
+        memory: Arc::default(),
         build: kontiki_base::BuildInfo::default(),
     };
     change(&mut config);

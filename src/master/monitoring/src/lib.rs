@@ -1,11 +1,13 @@
 //! Reports the state of the store and its members: as metrics on every master, as Events from the
 //! leader, and as the problems that make `kontiki status` fail.
 //!
-//! Entry points: [`Monitor::start`], [`member_problem`] and [`quorum_problem`].
+//! Entry points: [`Monitor::start`], [`master_memory`], [`member_problem`] and [`quorum_problem`].
 //!
-//! Invariants: it only reads. A master that is cut off still exports what it knows of itself.
+//! Invariants: it writes only the size of this master's memory. A master that is cut off still
+//! exports what it knows of itself.
 
 mod events;
+mod memory;
 mod metrics;
 mod problems;
 
@@ -18,6 +20,7 @@ use kontiki_raft::{MemberStatus, RaftStore, Store};
 use kontiki_reconcile::NodeEvents;
 
 use events::{Condition, Reporter};
+pub use memory::master_memory;
 use metrics::Exporter;
 pub use problems::{member_problem, quorum_problem};
 
@@ -27,6 +30,10 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub struct Monitor {
     /// The store.
     pub store: Arc<RaftStore>,
+    /// The name of this master.
+    pub name: String,
+    /// The memory that the store was opened with. The monitor keeps it up to date.
+    pub memory: Arc<kontiki_cost::ProcessMemory>,
     /// Records Events for this master's Node.
     pub events: NodeEvents,
     /// Returns the nodes whose pods are taken out of their Services.
@@ -56,6 +63,7 @@ impl Monitor {
                 let members = tokio::time::timeout(POLL_INTERVAL, self.store.members()).await;
                 let members = members.ok().and_then(Result::ok).unwrap_or_default();
                 exporter.export_members(&members);
+                memory::update(&self.memory, &*self.store, &self.name, &members).await;
                 if !leadership.is_leader {
                     reporter = Reporter::default();
                 } else if !members.is_empty() {

@@ -66,6 +66,16 @@ impl Exporter {
                 store.quota_bytes,
             ),
             (
+                "memory_bytes",
+                "The memory that objects, indexes and connections take",
+                store.memory_bytes,
+            ),
+            (
+                "memory_quota_bytes",
+                "The memory at which growth is refused",
+                store.memory_quota_bytes,
+            ),
+            (
                 "disk_free_bytes",
                 "Free space of the store's file system",
                 store.disk_free_bytes,

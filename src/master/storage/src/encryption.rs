@@ -294,6 +294,10 @@ impl Store for EncryptedStore {
         Ok(page)
     }
 
+    fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError> {
+        self.store.count(range, at)
+    }
+
     fn changes(
         &self,
         range: &Range,

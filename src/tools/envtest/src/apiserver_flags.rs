@@ -181,6 +181,7 @@ impl FlagReader {
             dashboard: None,
             explain: None,
             audit: self.audit()?,
+            memory: Arc::default(),
             build: BuildInfo::default(),
         })
     }

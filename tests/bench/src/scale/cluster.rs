@@ -32,6 +32,13 @@ const TRAILING_WRITES_TIME: Duration = Duration::from_millis(400);
 const CREATIONS_MAX: usize = 32;
 const ANSWER_DEADLINE: Duration = Duration::from_secs(60);
 const JSON: &str = "application/json";
+/// Starts a master without a lab.
+pub(super) const SERVER_COMMAND: [&str; 4] = [
+    "server",
+    "--controllers",
+    "*",
+    "--network-pod-cidr=10.224.0.0/11",
+];
 
 /// The CPU time that the processes have used up to a moment.
 #[derive(Clone, Copy)]
@@ -90,7 +97,7 @@ pub(super) struct FakeNodeCluster {
     pub(super) nodes: u64,
     pub(super) ready_after: Duration,
     pub(super) runtime: Runtime,
-    api: RestClient,
+    pub(super) api: RestClient,
     pub(super) master_pids: Vec<u32>,
     node_pids: Vec<u32>,
     /// The process of the fake nodes; a lab runs its own.
@@ -125,12 +132,19 @@ pub(super) enum Candidate<'a> {
 impl FakeNodeCluster {
     /// Starts a lab, and waits until its nodes are ready and pods can be created.
     pub(super) fn start(kontiki: &Path, masters: usize, nodes: u64) -> Result<FakeNodeCluster> {
-        let started = Instant::now();
-        let lab = TestLab::start_with_program(
-            kontiki,
-            masters,
-            &["--fake-nodes", &nodes.to_string(), "--disk-size=16384"],
-        )?;
+        FakeNodeCluster::start_with(kontiki, masters, nodes, &[])
+    }
+
+    /// As [`FakeNodeCluster::start`], with further options of `kontiki lab up`.
+    pub(super) fn start_with(
+        kontiki: &Path,
+        masters: usize,
+        nodes: u64,
+        options: &[&str],
+    ) -> Result<FakeNodeCluster> {
+        let (started, count) = (Instant::now(), nodes.to_string());
+        let options = [&["--fake-nodes", &count, "--disk-size=16384"], options].concat();
+        let lab = TestLab::start_with_program(kontiki, masters, &options)?;
         let mut master_pids = Vec::new();
         for master in lab.masters()? {
             let init = lab.lab().init_pid_on_host(&master.name)?;
@@ -157,8 +171,7 @@ impl FakeNodeCluster {
         let (control_plane, pids, started) = match candidate {
             Candidate::Kontiki(program) => {
                 let (mut master, started) = (TestMaster::new(program, 1)?, Instant::now());
-                let pod_cidr = "--network-pod-cidr=10.224.0.0/11";
-                master.start(&["server", "--controllers", "*", pod_cidr])?;
+                master.start(&SERVER_COMMAND)?;
                 let pids = vec![master.pid()?];
                 (ControlPlane::Master(Box::new(master)), pids, started)
             }
@@ -270,8 +283,12 @@ impl FakeNodeCluster {
         )?)
     }
 
-    async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Value> {
-        let answer = self.api.request_raw(method, path, JSON, body).await;
+    pub(super) async fn call(&self, method: Method, path: &str, body: Bytes) -> Result<Value> {
+        let media_type = match method {
+            Method::PATCH => "application/merge-patch+json",
+            _ => JSON,
+        };
+        let answer = self.api.request_raw(method, path, media_type, body).await;
         let answer = answer.with_context(|| path.to_owned())?;
         Ok(serde_json::from_slice(&answer.body)?)
     }

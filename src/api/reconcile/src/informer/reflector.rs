@@ -124,6 +124,7 @@ impl<V: View> Informer<V> {
             api: api.clone(),
             resource,
             selection,
+            is_ownership_only: V::IS_OWNERSHIP_ONLY,
         };
         reflector.spawn(tasks);
     }
@@ -134,6 +135,7 @@ struct Reflector {
     api: Arc<dyn Api>,
     resource: &'static Resource,
     selection: Selection,
+    is_ownership_only: bool,
 }
 
 impl Reflector {
@@ -223,6 +225,7 @@ impl Reflector {
             },
             continue_token: String::new(),
             is_reduced: selection.is_reduced,
+            is_ownership_only: self.is_ownership_only,
         };
         // The list has all earlier writes, unless a restore has undone them.
         sync.progress.lock().own_writes.clear();
@@ -269,6 +272,7 @@ impl Reflector {
             field_selector: selection.field_selector.clone(),
             resource_version: revision.clone(),
             is_reduced: selection.is_reduced,
+            is_ownership_only: self.is_ownership_only,
         };
         let mut stream = self.api.watch(self.resource, params).await?;
         while let Some(event) = stream.next().await {

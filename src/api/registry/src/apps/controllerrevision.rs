@@ -11,6 +11,10 @@ use crate::validation::values::validate_non_negative;
 pub(crate) struct ControllerRevision;
 
 impl Strategy for ControllerRevision {
+    fn carries_data(&self) -> bool {
+        true
+    }
+
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let revision = apps_v1::ControllerRevision::of(object);

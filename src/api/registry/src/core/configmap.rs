@@ -15,6 +15,10 @@ pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) struct ConfigMap;
 
 impl Strategy for ConfigMap {
+    fn carries_data(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],

@@ -14,6 +14,10 @@ use crate::validation::Errors;
 pub(crate) struct PodTemplate;
 
 impl Strategy for PodTemplate {
+    fn carries_data(&self) -> bool {
+        true
+    }
+
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,

@@ -17,6 +17,10 @@ use crate::validation::labels::annotation;
 pub(crate) struct Secret;
 
 impl Strategy for Secret {
+    fn carries_data(&self) -> bool {
+        true
+    }
+
     fn default(&self, object: &mut Value) {
         let mut secret = core_v1::Secret::of_mut(object);
         secret.type_().default_zero_to(SecretType::Opaque);

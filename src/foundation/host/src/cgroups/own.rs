@@ -1,8 +1,9 @@
-//! The cgroup of this process, with cgroup v2.
+//! The cgroup of this process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::usage::read_limit;
 use super::{CgroupError, KernelCgroups, cgroup_error, enable_controllers, write};
 
 impl KernelCgroups {
@@ -39,11 +40,36 @@ impl KernelCgroups {
         present.try_for_each(|(file, value)| write(file, value))
     }
 
+    /// The memory that this process can get: that of the machine, or the lowest limit of its group
+    /// and those above it.
+    pub fn own_memory_limit_bytes(&self) -> u64 {
+        let machine = rustix::system::sysinfo();
+        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        let limit = memory_limit(&self.root, self.unified, &groups);
+        (machine.totalram * u64::from(machine.mem_unit)).min(limit.unwrap_or(u64::MAX))
+    }
+
     /// Whether the group of this process, or one above it, may use no swap space.
     pub fn is_own_swap_forbidden(&self) -> bool {
         self.own_dir()
             .is_some_and(|dir| is_swap_forbidden(&self.root, &dir))
     }
+}
+
+/// `groups` is the text of `/proc/self/cgroup`. A container may see only its own group, as the root.
+fn memory_limit(root: &Path, is_unified: bool, groups: &str) -> Option<u64> {
+    let (root, controller, file) = match is_unified {
+        true => (root.to_owned(), "", "memory.max"),
+        false => (root.join("memory"), "memory", "memory.limit_in_bytes"),
+    };
+    let path = groups.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
+        (controllers.split(',').any(|name| name == controller)).then_some(path)
+    })?;
+    let limits = Path::new(path).ancestors();
+    limits
+        .filter_map(|group| read_limit(&root.join(group).join(file)))
+        .min()
 }
 
 fn is_swap_forbidden(root: &Path, dir: &Path) -> bool {
@@ -55,6 +81,24 @@ fn is_swap_forbidden(root: &Path, dir: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_lowest_memory_limit_above_a_process_counts() {
+        let root = tempfile::tempdir().expect("a directory");
+        for (file, limit) in [
+            ("a/memory.max", "2000\n"),
+            ("a/b/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "3000\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().expect("a directory")).expect("created");
+            fs::write(file, limit).expect("written");
+        }
+        let groups = "5:cpu,cpuacct:/\n4:memory:/docker/1\n0::/a/b\n";
+        assert_eq!(memory_limit(root.path(), true, groups), Some(2000));
+        assert_eq!(memory_limit(root.path(), false, groups), Some(3000));
+        assert_eq!(memory_limit(root.path(), true, "0::/\n"), None);
+    }
 
     #[test]
     fn the_swap_limit_of_a_slice_holds_for_its_services() {

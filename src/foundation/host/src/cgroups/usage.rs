@@ -107,7 +107,7 @@ fn read_number(path: &Path) -> u64 {
 
 /// Reads a file with a limit. Returns `None` for unlimited, which is `max` in v2, and -1 or the
 /// largest number of pages in v1.
-fn read_limit(path: &Path) -> Option<u64> {
+pub(super) fn read_limit(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.trim().parse().ok().filter(|n| *n < UNLIMITED_V1_MIN)
 }

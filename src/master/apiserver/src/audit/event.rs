@@ -281,8 +281,9 @@ impl AuditPayload {
             AuditPayload::Stored(kind, bytes) => stored_text(kind, bytes, omits_managed_fields),
             AuditPayload::List(kind, revision, entries) => {
                 let items = entries.iter();
-                let items = items.map(|e| stored_text(kind, &e.bytes(), omits_managed_fields));
-                let items: Vec<String> = items.collect();
+                let items =
+                    items.map(|e| Some(stored_text(kind, &e.bytes().ok()?, omits_managed_fields)));
+                let items: Vec<String> = items.collect::<Option<_>>()?;
                 let items = items.join(",");
                 let (kind, version) = (kind.list_kind(), kind.resource.api_version());
                 format!(

@@ -219,9 +219,8 @@ impl Engine {
             WriteOutcome::PreconditionFailed => Ok(None),
             WriteOutcome::Conflict => {
                 let mut e = exists();
-                let deleting = |e: Arc<Entry>| {
-                    object::get(&e.decode(), &["metadata", "deletionTimestamp"]).is_some()
-                };
+                let deleting =
+                    |e: Arc<Entry>| kontiki_model::metadata(&e.decode_resident()).is_deleting();
                 if kind.cache.get(namespace, &name).is_some_and(deleting) {
                     e.0.message = format!("object is being deleted: {}", e.0.message);
                 }

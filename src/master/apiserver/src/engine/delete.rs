@@ -18,7 +18,7 @@ use super::{
 use crate::admission::{AdmissionOperation, AdmissionRequest};
 use crate::engine::options::{DeleteOptions, Propagation, WriteOptions};
 use crate::kinds::kind::Kind;
-use crate::storage::cache::Entry;
+use crate::storage::cache::{BodyError, Entry};
 
 /// The finalizer that keeps an object until its dependents are orphaned.
 const ORPHAN: &str = "orphan";
@@ -114,7 +114,10 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<Option<DeleteResult>, ApiError> {
-        let old = entry.decode();
+        let old = match entry.read() {
+            Err(BodyError::Compacted) => return Ok(None),
+            read => read?,
+        };
         let target = TargetObject {
             kind,
             namespace: &entry.namespace,
@@ -161,7 +164,7 @@ impl Engine {
         // The grace period starts now, however long the webhooks took.
         match plan() {
             DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
-            DeletePlan::Unchanged => Ok(still_deleting(entry.bytes())),
+            DeletePlan::Unchanged => Ok(still_deleting(entry.bytes()?)),
             DeletePlan::SetDeletionTimestamp(new) if is_dry_run => Ok(still_deleting(
                 encode_with_resource_version(new, entry.revision),
             )),
@@ -219,7 +222,7 @@ impl Engine {
                 Err(e) if e.is_not_found() => return Ok(Some(revision)),
                 entry => entry?,
             };
-            let current = entry.decode();
+            let current = entry.read()?;
             if object::uid(&current) != object::uid(marked) {
                 return Ok(Some(revision));
             }

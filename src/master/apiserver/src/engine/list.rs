@@ -21,6 +21,8 @@ use crate::storage::cache::{CacheFilter, Entry, ResourceScope};
 
 /// How many objects are read at a time to fill a page with objects that match a selector.
 const SCAN_OBJECTS: usize = 1000;
+/// A page ends before its limit when its large objects have so many bytes.
+const PAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The `resourceVersionMatch` of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +45,32 @@ pub(crate) struct ListOptions {
     /// `None` for the newest state.
     pub(crate) revision: Option<u64>,
     pub(crate) resource_version_match: ResourceVersionMatch,
+    /// Whether the caller reads only names, owners and finalizers, which no conversion changes.
+    pub(crate) is_ownership_only: bool,
+}
+
+/// Decides where a page ends.
+struct PageRoom {
+    objects: usize,
+    bytes: usize,
+}
+
+impl PageRoom {
+    /// 0 is no limit.
+    fn new(limit: usize) -> PageRoom {
+        let (objects, bytes) = match limit {
+            0 => (usize::MAX, usize::MAX),
+            _ => (limit, PAGE_BYTES_MAX),
+        };
+        PageRoom { objects, bytes }
+    }
+
+    /// Counts an object, and returns whether it is the last one of the page.
+    fn is_filled_by(&mut self, entry: &Entry) -> bool {
+        self.objects -= 1;
+        self.bytes = (self.bytes).saturating_sub(usize::from(entry.is_large()) * entry.len());
+        self.objects == 0 || self.bytes == 0
+    }
 }
 
 /// A list, or a page of one.
@@ -70,10 +98,13 @@ impl List {
     fn page(entries: Vec<Arc<Entry>>, revision: u64, namespace: &str, rest: Option<u64>) -> List {
         let start = relative_key(entries.last().expect("the page is full"), namespace);
         let token_revision = i64::try_from(revision).unwrap_or(INCONSISTENT_REVISION);
+        let is_slow_to_count =
+            |count: &u64| *count > RECOUNTED_OBJECTS_MAX || entries.iter().any(|e| e.is_large());
+        let counted = rest.filter(is_slow_to_count);
         List {
             entries,
             revision,
-            continue_token: ContinueToken::encode(&start, token_revision, rest),
+            continue_token: ContinueToken::encode(&start, token_revision, counted),
             remaining_item_count: rest,
         }
     }
@@ -143,6 +174,7 @@ impl ListOptions {
             continue_token: token.to_owned(),
             revision: parse_revision(revision)?,
             resource_version_match: parsed,
+            is_ownership_only: false,
         })
     }
 }
@@ -219,7 +251,7 @@ impl ContinueToken {
             version: TOKEN_VERSION.into(),
             revision,
             start: format!("{start}\0"),
-            remaining: remaining.filter(|count| *count > RECOUNTED_OBJECTS_MAX),
+            remaining,
         };
         URL_SAFE_NO_PAD.encode(serde_json::to_vec(&t).expect("a token is written to memory"))
     }
@@ -293,12 +325,14 @@ impl Engine {
             return page.map_err(ApiError::from);
         }
         // Upstream's watch cache ignores the limit for revision 0.
-        let is_limited = options.limit > 0 && options.revision != Some(0);
-        let limit = if is_limited {
-            options.limit
-        } else {
-            usize::MAX
-        };
+        let limit = options.limit * usize::from(options.revision != Some(0));
+        if options.is_ownership_only && limit == 0 && !filter.has_selectors() {
+            let all = kind.cache.snapshot(&filter);
+            return Ok(List::complete(
+                all.entries,
+                all.revision.max(current_revision),
+            ));
+        }
         let (entries, rest, revision) = self.read_from_cache(kind, &filter, limit).await?;
         let revision = revision.max(current_revision);
         if rest == 0 || entries.is_empty() {
@@ -365,8 +399,11 @@ impl Engine {
             entries = self.converter.convert(kind, entries).await?;
             entries.retain(|e| filter.matches(e));
         }
-        let rest = entries.len().saturating_sub(limit);
-        entries.truncate(limit);
+        let mut room = PageRoom::new(limit);
+        let last = (limit > 0).then(|| entries.iter().position(|e| room.is_filled_by(e)));
+        let length = last.flatten().map_or(entries.len(), |last| last + 1);
+        let rest = entries.len() - length;
+        entries.truncate(length);
         let entries = self.converter.convert(kind, entries).await?;
         Ok((entries, rest, snapshot.revision))
     }
@@ -387,31 +424,14 @@ impl Engine {
                 .max(format!("{prefix}{}", page_start.start).into());
         }
         let mut at_revision = revision.map(Revision);
-        let mut entries = Vec::new();
-        let reads_one_page = limit > 0 && !filter.has_selectors();
+        let (mut entries, mut room) = (Vec::new(), PageRoom::new(limit));
+        let is_counted = !filter.has_selectors();
         loop {
-            let chunk = if limit == 0 {
-                0
-            } else if reads_one_page {
-                limit
-            } else {
-                SCAN_OBJECTS.max(limit)
+            let chunk = match is_counted {
+                true => room.objects.min(SCAN_OBJECTS),
+                false => SCAN_OBJECTS,
             };
-            // The store counts the rest of a range. Unless that is needed, the range ends soon
-            // after the chunk, or the cost of a list would grow with the square of its pages.
-            let needs_count = reads_one_page && page_start.remaining.is_none();
-            let early_end = (limit > 0 && !needs_count)
-                .then(|| kind.cache.nth_key(&range, chunk.saturating_mul(2)))
-                .flatten();
-            let end = early_end.clone().or_else(|| range.end.clone());
-            let page = self.store.range(
-                Range {
-                    end,
-                    ..range.clone()
-                },
-                at_revision,
-                chunk,
-            )?;
+            let page = self.store.range(range.clone(), at_revision, chunk)?;
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
@@ -420,23 +440,26 @@ impl Engine {
             let converted = self.converter.convert(kind, stored.collect()).await?;
             let total = converted.len();
             for (i, entry) in converted.into_iter().enumerate() {
-                if filter.matches(&entry) {
-                    entries.push(entry);
+                if !filter.matches(&entry) {
+                    continue;
                 }
-                let more = page.more || early_end.is_some() || i + 1 < total;
-                if limit > 0 && entries.len() == limit && more {
-                    let counted = page_start
-                        .remaining
-                        .map(|count| count.saturating_sub(limit as u64));
-                    let remaining = reads_one_page.then_some(counted.unwrap_or(page.remaining));
+                let is_last = room.is_filled_by(&entry);
+                entries.push(entry.clone());
+                if is_last && (page.more || i + 1 < total) {
+                    let key = keys::object(kind.cache.prefix(), &entry.namespace, &entry.name);
+                    let count = || self.store.count(&range.after(&key), at_revision);
+                    let remaining = match page_start.remaining {
+                        _ if !is_counted => None,
+                        Some(count) => Some(count.saturating_sub(entries.len() as u64)),
+                        None => Some(kontiki_base::run_cpu_bound(count)?),
+                    };
                     let namespace = page_start.namespace;
                     return Ok(List::page(entries, page.revision.0, namespace, remaining));
                 }
             }
-            match (page.kvs.last().filter(|_| page.more), early_end) {
-                (Some(last), _) => range = range.after(&last.key),
-                (None, Some(end)) => range.start = end,
-                (None, None) => return Ok(List::complete(entries, page.revision.0)),
+            match page.kvs.last().filter(|_| page.more) {
+                Some(last) => range = range.after(&last.key),
+                None => return Ok(List::complete(entries, page.revision.0)),
             }
             // A selector that matches few objects scans the whole resource, which must not delay
             // other requests.

@@ -92,7 +92,7 @@ impl Engine {
         for _ in 0..CONFLICT_RETRIES_MAX {
             let applied_before = self.store.applied_revision();
             let entry = self.get_cached_syncing_on_miss(target).await?;
-            let old = entry.decode();
+            let old = entry.read()?;
             let plan = match build_new(&old) {
                 Ok(new) => {
                     self.plan_update(target, part, call, source, &old, new)
@@ -118,7 +118,7 @@ impl Engine {
             let written = match plan? {
                 UpdatePlan::Unchanged(new) => {
                     if dry_run || !self.needs_storage_migration(target, &new).await? {
-                        Some(entry.bytes())
+                        Some(entry.bytes()?)
                     } else {
                         put(new, ExtraTxnParts::default()).await?
                     }

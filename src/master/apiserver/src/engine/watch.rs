@@ -50,6 +50,8 @@ pub(crate) struct WatchOptions {
     pub(crate) timeout: Option<Duration>,
     /// Leaves out the changes that this form does not show. It takes no field selector.
     pub(crate) reduction: Option<Reduction>,
+    /// See [`super::ListOptions::is_ownership_only`].
+    pub(crate) is_ownership_only: bool,
 }
 
 impl WatchOptions {
@@ -104,6 +106,7 @@ impl WatchOptions {
             initial_events: initial,
             timeout,
             reduction: None,
+            is_ownership_only: false,
         })
     }
 }
@@ -162,7 +165,9 @@ impl Engine {
             ResourceScope::of(kind.resource),
         );
         filter.reduction = options.reduction;
-        let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
+        let conversion = WatchConversion::new(&self.converter, kind, filter.clone());
+        let mut conversion =
+            conversion.filter(|_| !options.is_ownership_only || filter.has_selectors());
         if conversion.is_some() {
             // Labels and fields can differ between versions: objects are selected after their
             // conversion.
@@ -223,6 +228,11 @@ fn bookmark_timer(deadline: &Sleep) -> Option<Pin<Box<Sleep>>> {
 }
 
 impl Watch {
+    /// Ends the watch after an event that cannot be sent.
+    pub(crate) fn fail(&mut self) {
+        self.has_failed = true;
+    }
+
     /// The next item; `None` at the end.
     pub(crate) async fn next(&mut self) -> Option<WatchItem> {
         std::future::poll_fn(|cx| self.poll_next(cx)).await

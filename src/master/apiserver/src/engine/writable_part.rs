@@ -171,6 +171,7 @@ mod tests {
             &std::sync::Arc::new(RbacAuthorizer::default()),
             &std::sync::Arc::default(),
             &std::sync::Arc::default(),
+            &std::sync::Arc::default(),
         );
         let pods = kinds.for_resource(known::pods()).expect("pods are served");
         let pod = |text: &str| {

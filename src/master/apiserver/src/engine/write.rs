@@ -119,7 +119,7 @@ impl Engine {
                     Arc::new(written.expect("it was just encoded"))
                 });
                 let entry = self.converter.convert_one(kind, entry).await?;
-                WriteOutcome::Written(entry.bytes())
+                WriteOutcome::Written(entry.bytes()?)
             }
             WriteOutcome::Conflict => WriteOutcome::Conflict,
             WriteOutcome::PreconditionFailed => WriteOutcome::PreconditionFailed,
@@ -198,8 +198,11 @@ impl Engine {
             return Ok(false);
         };
         let bytes = stored::encode(&*self.converter.to_storage(kind, value).await?);
-        let served = stored::ServedJson::new(&bytes, entry.revision);
-        Ok(served.is_ok_and(|served| served.bytes != entry.bytes()))
+        let (served, old) = (
+            stored::ServedJson::new(&bytes, entry.revision),
+            entry.bytes()?,
+        );
+        Ok(served.is_ok_and(|served| served.bytes != old))
     }
 
     /// Deletes an object if its revision is still `expected_revision`, and returns the revision of
@@ -386,9 +389,10 @@ fn is_allowed_in_full_store(
     // Small writes add up, so beyond an eighth more than the quota only the cluster itself makes
     // them.
     let is_cluster = is_admin || call.user.is_in_group(NODES_GROUP);
-    let may_grow = store.state_bytes / 9 * 8 < store.quota_bytes || is_cluster;
-    if let Some(old) = target.cached_entry() {
-        let old = old.decode();
+    let is_near_quota = store.state_bytes / 9 * 8 < store.quota_bytes
+        && store.memory_bytes / 9 * 8 < store.memory_quota_bytes;
+    let may_grow = is_near_quota || is_cluster;
+    if let Some(old) = target.cached_entry().and_then(|old| old.read().ok()) {
         let is_deleting =
             |object: &Value| !text(object, &["metadata", "deletionTimestamp"]).is_empty();
         let may_grow = may_grow || is_deleting(object) && !is_deleting(&old);

@@ -18,14 +18,15 @@ use kontiki_api::object::text;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiextensions::CustomResourceVersion;
 use kontiki_base::{CancellationToken, run_cpu_bound};
+use kontiki_cost::ProcessMemory;
 use kontiki_json::Value;
-use kontiki_registry::CustomResource;
+use kontiki_registry::{CustomResource, SharedStrategy};
 use kontiki_storage::stored;
 
 use crate::egress::webhook_client::WebhookClient;
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::Kind;
-use crate::storage::cache::{Cache, ConversionClaim, ConversionMemoryBudget, Entry, FormId};
+use crate::storage::cache::{Cache, ConversionClaim, Entry, FormId, Reconvert};
 
 mod services;
 
@@ -34,12 +35,15 @@ use services::ServiceReader;
 /// The maximum size, with defaults, of the objects that are decoded together and sent in one
 /// ConversionReview. A single object may be larger.
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// Copies beyond their share are not kept after their request. At this multiple of the share no
+/// more objects are converted: a definition can give small objects large defaults.
+const COPIES_SHARES_MAX: u64 = 8;
 
 /// Converts custom resources.
 pub(crate) struct Converter {
     client: WebhookClient,
     services: ServiceReader,
-    memory_budget: ConversionMemoryBudget,
+    memory: Arc<ProcessMemory>,
 }
 
 impl Converter {
@@ -49,6 +53,7 @@ impl Converter {
         client: WebhookClient,
         services: Arc<Cache>,
         endpoint_slices: Arc<Cache>,
+        memory: Arc<ProcessMemory>,
     ) -> Converter {
         let services = ServiceReader {
             services,
@@ -57,7 +62,7 @@ impl Converter {
         Converter {
             client,
             services,
-            memory_budget: ConversionMemoryBudget::default(),
+            memory,
         }
     }
 
@@ -96,10 +101,12 @@ impl Converter {
             }
             let mut rest = &claimed[..];
             while !rest.is_empty() {
-                if !self.memory_budget.has_room_to_convert() {
+                let copies = &self.memory.copies;
+                if copies.used() > copies.limit() * COPIES_SHARES_MAX {
                     return Err(memory_limit_error(kind));
                 }
-                let converted = self.convert_batch(&mut entries, rest, id, (custom, converter));
+                let converted =
+                    self.convert_batch(&mut entries, rest, id, (custom, converter), kind);
                 rest = &rest[converted.await?..];
                 if !rest.is_empty() {
                     // Lets other tasks run between batches, and lets a cancelled request stop here.
@@ -140,35 +147,36 @@ impl Converter {
         rest: &[usize],
         id: FormId,
         (custom, converter): (&CustomResource, &CrdConverter),
+        kind: &Kind,
     ) -> Result<usize, ApiError> {
-        let (mut objects, defaults): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
+        let (mut objects, details): (Vec<Value>, Vec<_>) = run_cpu_bound(|| {
             let mut bytes = 0;
             let decode = rest.iter().map_while(|i| {
                 let is_full = bytes > 0 && bytes + entries[*i].len() > BATCH_BYTES_MAX;
                 (!is_full).then(|| {
-                    let mut object = entries[*i].decode();
+                    let mut object = entries[*i].read()?;
+                    let reconvert = reconversion(kind, &entries[*i], &object);
                     // Applies the defaults. Large ones may be returned as encoded JSON instead,
                     // which is inserted when the object is encoded.
                     let (added, defaults) = custom.default_for_encoding(&mut object);
                     bytes += entries[*i].len() + added;
-                    (object, defaults)
+                    Ok((object, (defaults, reconvert)))
                 })
             });
-            decode.unzip()
-        });
+            decode.collect::<Result<_, ApiError>>()
+        })?;
         self.change_version(converter, custom, custom.version(), &mut objects)
             .await?;
         let converted = objects.len();
         run_cpu_bound(|| {
-            for ((i, object), defaults) in rest.iter().zip(objects).zip(defaults) {
+            for ((i, object), (defaults, reconvert)) in rest.iter().zip(objects).zip(details) {
                 let stored = stored::encode_with_defaults(&object, &defaults);
-                let entry =
-                    entries[*i].to_form((&object, &stored), id, custom, &self.memory_budget);
-                entries[*i].cache_form(id, &entry, &self.memory_budget);
+                let entry = entries[*i].to_form((&object, &stored), id, custom, reconvert)?;
+                entries[*i].cache_form(id, &entry);
                 entries[*i] = entry;
             }
-        });
-        Ok(converted)
+            Ok(converted)
+        })
     }
 
     /// An object of the kind as it is stored: in the storage version, with its defaults.
@@ -218,13 +226,15 @@ impl Converter {
             return entry.decode();
         }
         let mut object = entry.decode();
+        let reconvert = reconversion(kind, entry, &object);
         custom.default_for_object_version(&mut object);
         let Some(object) = self.convert_without_webhook(kind, &object) else {
             return object;
         };
         let stored = stored::encode(&object);
-        let converted = entry.to_form((&object, &stored), id, custom, &self.memory_budget);
-        entry.cache_form(id, &converted, &self.memory_budget);
+        if let Ok(converted) = entry.to_form((&object, &stored), id, custom, reconvert) {
+            entry.cache_form(id, &converted);
+        }
         object
     }
 
@@ -308,17 +318,36 @@ impl Converter {
     }
 }
 
+/// How a large object is converted again after its result has left the memory; `None` if that needs
+/// a webhook.
+fn reconversion(kind: &Kind, entry: &Entry, object: &Value) -> Option<Reconvert> {
+    let (SharedStrategy::Custom(custom), true) = (&kind.strategy, entry.is_large()) else {
+        return None;
+    };
+    let (custom, api_version) = (custom.clone(), kind.resource.api_version());
+    if kind.crd_converter.as_ref()?.webhook.is_some()
+        && text(object, &["apiVersion"]) != api_version
+    {
+        return None;
+    }
+    Some(Arc::new(move |mut object| {
+        let (_, defaults) = custom.default_for_encoding(&mut object);
+        set_version_and_prune(&mut object, &api_version, custom.version());
+        stored::encode_with_defaults(&object, &defaults)
+    }))
+}
+
 /// The last step of every conversion: sets the `apiVersion` and prunes the object.
 fn set_version_and_prune(object: &mut Value, api_version: &str, version: &CustomResourceVersion) {
     object["apiVersion"] = api_version.into();
     version.schema.prune(object);
 }
 
-/// The error for a request whose defaulted objects exceed the memory limit.
+/// The error for a request whose converted objects exceed the memory limit.
 fn memory_limit_error(kind: &Kind) -> ApiError {
     let resource = kind.resource;
     let message = format!(
-        "the defaults of {}.{} make its objects too large to convert all of them: request them with a limit",
+        "the defaults or the version of {}.{} make its objects too large to convert all of them: request them with a limit",
         resource.plural, resource.group
     );
     // The client may retry after one second.

@@ -22,7 +22,7 @@ use kontiki_storage::keys;
 
 use crate::kinds::crd_converter::CrdConverter;
 use crate::kinds::kind::{Kind, names_built_in_resource};
-use crate::storage::cache::{Cache, CacheFollower, Entry};
+use crate::storage::cache::{Cache, CacheFollower, CacheMemory, Entry};
 
 /// The verbs of custom resources, in upstream's order.
 const VERBS: [&str; 8] = [
@@ -41,6 +41,7 @@ const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 #[derive(Default)]
 pub(crate) struct CustomKinds {
     inner: RwLock<CustomKindTable>,
+    memory: Arc<CacheMemory>,
     /// Incremented on every change, so that discovery and OpenAPI documents can be regenerated.
     generation: AtomicU64,
 }
@@ -142,6 +143,13 @@ fn hash(value: impl Hash) -> u64 {
 }
 
 impl CustomKinds {
+    pub(crate) fn new(memory: Arc<CacheMemory>) -> CustomKinds {
+        CustomKinds {
+            memory,
+            ..CustomKinds::default()
+        }
+    }
+
     /// The number of changes so far.
     pub(crate) fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
@@ -196,6 +204,7 @@ impl CustomKinds {
                 prefix.to_owned(),
                 strategy,
                 revision,
+                &self.memory,
             ))
         };
         let cache = inner.caches.entry(prefix.to_owned()).or_insert_with(new);

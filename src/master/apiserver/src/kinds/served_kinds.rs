@@ -17,7 +17,7 @@ use crate::kinds::custom_kinds::{CustomKinds, DefinitionFollower};
 use crate::kinds::indexes::ValueIndex;
 use crate::kinds::kind::{Kind, built_in_resources};
 use crate::kinds::rbac_follower;
-use crate::storage::cache::{Cache, CacheFilter, CacheFollower};
+use crate::storage::cache::{Cache, CacheFilter, CacheFollower, CacheMemory};
 
 /// The built-in kinds in one version of Kubernetes.
 #[derive(Default)]
@@ -47,8 +47,9 @@ impl ServedKinds {
         rbac: &Arc<RbacAuthorizer>,
         webhooks: &Arc<WebhookConfigurations>,
         policies: &Arc<AdmissionPolicies>,
+        memory: &Arc<CacheMemory>,
     ) -> ServedKinds {
-        let custom = Arc::new(CustomKinds::default());
+        let custom = Arc::new(CustomKinds::new(memory.clone()));
         let api_services = Arc::new(ApiServices::default());
         let pod_ranges = ValueIndex::of_pod_ranges();
         let service_allocations = ValueIndex::of_service_allocations();
@@ -79,7 +80,7 @@ impl ServedKinds {
             let prefix = keys::resource_prefix(storage.group, storage.plural);
             let cache = caches.entry(prefix.clone()).or_insert_with(|| {
                 let strategy = SharedStrategy::BuiltIn(strategy_of(storage));
-                let cache = Cache::new(prefix, strategy).with_follower(follower(storage));
+                let cache = Cache::new(prefix, strategy, memory).with_follower(follower(storage));
                 Arc::new(cache.with_follower(index(storage)))
             });
             for (kubernetes, kinds) in KubernetesVersion::all().zip(&mut built_in) {

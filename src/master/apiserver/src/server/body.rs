@@ -130,7 +130,7 @@ impl http_body::Body for Body {
                 let piece = bytes.split_to(bytes.len().min(FRAME_BYTES));
                 Poll::Ready(frame((!piece.is_empty()).then_some(piece)))
             }
-            Body::List(l) => l.poll_chunk(cx).map(frame),
+            Body::List(l) => (l.poll_chunk(cx).map_ok(Frame::data)).map_err(BodyError::from),
             Body::Indented(body) => body.poll_frame(cx),
             Body::Watch(w) => w.poll_chunk(cx).map(frame),
             Body::Stream(s) => Pin::new(s).poll_frame(cx),
@@ -219,7 +219,7 @@ impl WatchBody {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut first: Option<Bytes> = None;
         let mut joined = BytesMut::new();
-        while !self.ended && joined.len() < FRAME_BYTES {
+        while !self.ended && joined.len().max(first.as_ref().map_or(0, Bytes::len)) < FRAME_BYTES {
             match self.watch.poll_next(cx) {
                 Poll::Pending => {
                     self.seats = None;
@@ -229,7 +229,10 @@ impl WatchBody {
                 }
                 Poll::Ready(None) => self.ended = true,
                 Poll::Ready(Some(item)) => {
-                    let encoded = self.encoder.encode(&item);
+                    let encoded = self.encoder.encode(&item).unwrap_or_else(|error| {
+                        self.watch.fail();
+                        error
+                    });
                     self.metrics.record_event(encoded.len());
                     match &first {
                         None => first = Some(encoded),

@@ -97,7 +97,10 @@ fn wake(request: &Arc<PendingRequest>) {
 impl FlowControl {
     /// Starts with the default FlowSchemas and priority levels; the cluster's objects replace them
     /// once they are loaded.
-    pub(crate) fn new(registry: &kontiki_base::Metrics) -> Arc<FlowControl> {
+    pub(crate) fn new(
+        registry: &kontiki_base::Metrics,
+        memory: Arc<kontiki_cost::ProcessMemory>,
+    ) -> Arc<FlowControl> {
         let metrics = FlowControlMetrics::new(registry);
         let levels = defaults::levels();
         let schemas = defaults::objects().filter(|o| o.plural == defaults::FLOW_SCHEMAS);
@@ -106,7 +109,7 @@ impl FlowControl {
         let control = FlowControl {
             flows: RwLock::new(Arc::new(flows)),
             scheduler: Mutex::new(SeatScheduler::new(SEATS, levels)),
-            body_budget: Arc::default(),
+            body_budget: BodyBudget::new(memory),
             bindings: PodPacer::default(),
             other_pod_writes: PodPacer::default(),
             metrics,

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body::SizeHint;
+use kontiki_api::ApiError;
 use kontiki_json::Value;
-use kontiki_schema::protobuf::{self, ListFrame, ProtobufError};
+use kontiki_schema::protobuf::{self, ListFrame};
 
 use crate::kinds::kind::Kind;
 use crate::server::negotiate::{AcceptedMediaType, Transform};
 use crate::server::table;
-use crate::storage::cache::Entry;
+use crate::storage::cache::{Entry, not_encodable};
 
 /// The size of frames for lists and queued watch events.
 pub(super) const FRAME_BYTES: usize = 64 * 1024;
@@ -27,7 +28,7 @@ const TURN_BYTES: usize = 256 * 1024;
 const JSON_TAIL: &[u8] = b"]}\n";
 
 /// Appends the encoding of an object.
-type PutItem = Box<dyn Fn(&mut Vec<u8>, &Entry) + Send>;
+type PutItem = Box<dyn Fn(&mut Vec<u8>, &Entry) -> Result<(), ApiError> + Send>;
 
 /// The body of a list.
 pub(crate) struct ListBody {
@@ -40,7 +41,8 @@ pub(crate) struct ListBody {
     tail: Option<&'static [u8]>,
     /// The uncompressed bytes that are still to be sent, if that is known.
     bytes_remaining: Option<usize>,
-    /// The size of the objects that may still be read in this turn; `None` if they are only copied.
+    /// The size of the objects that may still be read in this turn; `None` if all are in memory, and
+    /// are only copied.
     turn_bytes_left: Option<usize>,
     gzip: Option<GzEncoder<Vec<u8>>>,
     /// The seats of the request, until the list is sent.
@@ -85,11 +87,12 @@ impl ListBody {
         let commas = entries.len().saturating_sub(1);
         let put_item = move |out: &mut Vec<u8>, entry: &Entry| {
             out.push(b'{');
-            out.extend_from_slice(&entry.served_json().bytes[offset(entry)..]);
+            out.extend_from_slice(&entry.served_json()?.bytes[offset(entry)..]);
+            Ok(())
         };
         ListBody {
             bytes_remaining: Some(head.len() + items + commas + JSON_TAIL.len()),
-            turn_bytes_left: None,
+            turn_bytes_left: entries.iter().any(|e| e.is_large()).then_some(TURN_BYTES),
             ..ListBody::json(head.into_bytes(), entries, Box::new(put_item))
         }
     }
@@ -105,10 +108,12 @@ impl ListBody {
         let head = json_head(&kind, meta, &accepted);
         let put_item = move |out: &mut Vec<u8>, entry: &Entry| {
             if let Some(reduction) = accepted.transform.reduction() {
-                return out.extend_from_slice(entry.reduced_json(reduction));
+                out.extend_from_slice(entry.reduced_json(reduction));
+            } else {
+                let object = kind.decode_served(&entry.bytes()?);
+                table::list_item(&kind, object, &accepted, now).write_to(out);
             }
-            let object = kind.decode_served(&entry.bytes());
-            table::list_item(&kind, object, &accepted, now).write_to(out);
+            Ok(())
         };
         ListBody::json(head, entries, Box::new(put_item))
     }
@@ -121,7 +126,7 @@ impl ListBody {
         meta: &Value,
         accepted: AcceptedMediaType,
         now: jiff::Timestamp,
-    ) -> Result<ListBody, ProtobufError> {
+    ) -> Result<ListBody, ApiError> {
         let (list, _) = table::list_without_items(&kind, meta, &accepted);
         let text = |field: &str| list[field].as_str().unwrap_or_default().to_owned();
         let (api_version, list_kind) = (text("apiVersion"), text("kind"));
@@ -130,15 +135,16 @@ impl ListBody {
         let item_kind = list_kind.strip_suffix("List").unwrap_or(&list_kind);
         let item_type = (api_version.clone(), item_kind.to_owned());
         let convert = move |entry: &Entry| {
-            let item = table::list_item(&kind, kind.decode_served(&entry.bytes()), &accepted, now);
-            protobuf::encode_message(&item_type.0, &item_type.1, &item)
+            let item = table::list_item(&kind, kind.decode_served(&entry.bytes()?), &accepted, now);
+            protobuf::encode_message(&item_type.0, &item_type.1, &item).map_err(not_encodable)
         };
         let lengths = entries.iter().map(|entry| match is_stored {
             true => entry.protobuf_len(resource),
             false => Ok(convert(entry)?.len()),
         });
         let lengths = lengths.collect::<Result<Vec<_>, _>>()?;
-        let mut frame = ListFrame::new(&api_version, &list_kind, meta.clone(), lengths)?;
+        let frame = ListFrame::new(&api_version, &list_kind, meta.clone(), lengths);
+        let mut frame = frame.map_err(not_encodable)?;
         let head = std::mem::take(&mut frame.head);
         let bytes_remaining = Some(frame.body_bytes);
         let put_item = move |out: &mut Vec<u8>, entry: &Entry| {
@@ -146,7 +152,8 @@ impl ListBody {
                 true => entry.protobuf_message(resource),
                 false => convert(entry).map(Into::into),
             };
-            frame.put_item(out, &message.expect("it has been encoded before"));
+            frame.put_item(out, &message?);
+            Ok(())
         };
         Ok(ListBody {
             separator: b"",
@@ -181,16 +188,21 @@ impl ListBody {
         length.map_or_else(SizeHint::default, |n| SizeHint::with_exact(n as u64))
     }
 
-    pub(super) fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
+    /// An error aborts the response: a large object was replaced and compacted while a slow client
+    /// was reading.
+    pub(super) fn poll_chunk(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Bytes, ApiError>>> {
         while !self.is_complete() {
             if self.turn_bytes_left == Some(0) {
                 self.turn_bytes_left = Some(TURN_BYTES);
                 // Unlike a plain wake-up, this also lets the runtime look at its sockets.
                 return pin!(tokio::task::yield_now()).poll(cx).map(|()| None);
             }
-            let uncompressed = self.next_uncompressed_chunk();
+            let uncompressed = self.next_uncompressed_chunk()?;
             let Some(gzip) = &mut self.gzip else {
-                return Poll::Ready(Some(uncompressed.into()));
+                return Poll::Ready(Some(Ok(uncompressed.into())));
             };
             gzip.write_all(&uncompressed).expect("writes to a Vec");
             if self.tail.is_none() {
@@ -198,13 +210,13 @@ impl ListBody {
             }
             let compressed = std::mem::take(gzip.get_mut());
             if !compressed.is_empty() {
-                return Poll::Ready(Some(compressed.into()));
+                return Poll::Ready(Some(Ok(compressed.into())));
             }
         }
         Poll::Ready(None)
     }
 
-    fn next_uncompressed_chunk(&mut self) -> Vec<u8> {
+    fn next_uncompressed_chunk(&mut self) -> Result<Vec<u8>, ApiError> {
         let bytes_left = self.bytes_remaining.unwrap_or(usize::MAX);
         let mut out = Vec::with_capacity(bytes_left.min(FRAME_BYTES + LAST_ITEM_BYTES));
         if let Some(head) = self.head.take() {
@@ -215,7 +227,11 @@ impl ListBody {
                 out.extend_from_slice(self.tail.take().unwrap_or_default());
                 break;
             };
-            (self.put_item)(&mut out, &entry);
+            if entry.is_large() {
+                // Growing by itself, the buffer would double for the separator.
+                out.reserve(entry.len() + self.separator.len());
+            }
+            (self.put_item)(&mut out, &entry)?;
             if self.entries.len() > 0 {
                 out.extend_from_slice(self.separator);
             }
@@ -230,6 +246,6 @@ impl ListBody {
         if out.len() < out.capacity() / 2 {
             out.shrink_to_fit();
         }
-        out
+        Ok(out)
     }
 }

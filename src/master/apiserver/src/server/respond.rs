@@ -241,18 +241,15 @@ fn assembled_list(
     let accepted = &format.accepted;
     let item = |entry: &Arc<Entry>| {
         kontiki_cost::charge(entry.len());
-        table::list_item(
-            kind,
-            kind.decode_served(&entry.bytes()),
-            accepted,
-            format.now,
-        )
+        let object = kind.decode_served(&entry.bytes()?);
+        Ok::<_, ApiError>(table::list_item(kind, object, accepted, format.now))
     };
     let (mut list, field) = table::list_without_items(kind, meta, accepted);
     list[field] = match RequestBudget::DEFAULT.run(|| entries.iter().map(item).collect()) {
         // Upstream encodes an empty list as null here.
         Ok(_) if entries.is_empty() && list["kind"] == "PartialObjectMetadataList" => Value::Null,
-        Ok(items) => items,
+        Ok(Ok(items)) => items,
+        Ok(Err(e)) => return api_error(&e),
         Err(exceeded) => return api_error(&too_large_for_format(exceeded)),
     };
     encoded(StatusCode::OK, &list, format)
@@ -291,7 +288,7 @@ pub(crate) fn list(kind: Arc<Kind>, list: List, format: &ResponseFormat) -> Resp
         }
         match ListBody::protobuf(kind, entries, &meta, accepted, format.now) {
             Ok(body) => streamed(body),
-            Err(e) => api_error(&ApiError::new(Reason::NotAcceptable, e.to_string())),
+            Err(e) => api_error(&e),
         }
     };
     if is_short {

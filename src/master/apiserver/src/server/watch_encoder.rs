@@ -13,6 +13,7 @@ use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 use crate::server::negotiate::{AcceptedMediaType, MediaFormat, Transform};
 use crate::server::table::{self, ColumnDefinitions};
+use crate::storage::cache::{BodyError, FrameEncoding};
 
 /// The annotation of the bookmark that follows the initial events of a watch.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
@@ -40,7 +41,13 @@ impl WatchEncoder {
         }
     }
 
-    pub(crate) fn encode(&mut self, item: &WatchItem) -> Bytes {
+    /// Encodes an item, or else the error with which the watch ends.
+    pub(crate) fn encode(&mut self, item: &WatchItem) -> Result<Bytes, Bytes> {
+        let encoded = self.encode_item(item);
+        encoded.map_err(|e| error_event(&e.into(), self.accepted.format))
+    }
+
+    fn encode_item(&mut self, item: &WatchItem) -> Result<Bytes, BodyError> {
         match item {
             WatchItem::Event(delivery)
                 if self.accepted.is_untransformed_json()
@@ -59,22 +66,22 @@ impl WatchEncoder {
                 {
                     let object =
                         protobuf::envelope(&resource.api_version(), resource.kind, &message);
-                    return protobuf::watch_frame(delivery.event_type.as_str(), &object).into();
+                    return Ok(protobuf::watch_frame(delivery.event_type.as_str(), &object).into());
                 }
                 let is_reduced = self.accepted.transform.reduction().is_some();
                 let mut encode = || {
-                    let v = self.kind.decode_served(&delivery.object());
-                    self.encode_event(delivery.event_type.as_str(), v)
+                    let v = self.kind.decode_served(&delivery.object()?);
+                    Ok(self.encode_event(delivery.event_type.as_str(), v))
                 };
                 if is_shared {
-                    delivery.shared_protobuf_frame(encode)
+                    delivery.shared_frame(FrameEncoding::Protobuf, encode)
                 } else if is_reduced {
-                    delivery.shared_reduced_frame(encode)
+                    delivery.shared_frame(FrameEncoding::Reduced, encode)
                 } else {
                     encode()
                 }
             }
-            WatchItem::Error(e) => error_event(e, self.accepted.format),
+            WatchItem::Error(e) => Ok(error_event(e, self.accepted.format)),
             WatchItem::Bookmark {
                 revision,
                 ends_initial_events,
@@ -90,7 +97,7 @@ impl WatchEncoder {
                     // Adds the zero values that upstream always serializes. It cannot fail.
                     let _ = kontiki_schema::check(self.kind.schema(), &mut v, Strictness::Ignore);
                 }
-                self.encode_event("BOOKMARK", v)
+                Ok(self.encode_event("BOOKMARK", v))
             }
         }
     }

@@ -19,13 +19,12 @@ use kontiki_storage::stored::ServedJson;
 use tokio::sync::mpsc;
 
 mod by_node;
-// Limits the memory that custom resources gain when they are converted and defaulted.
-mod conversion_budget;
 mod entry;
 mod event;
 mod filter;
 // The callbacks for state that is derived from a cache, such as the RBAC index.
 mod follower;
+mod memory;
 mod reduction;
 // Measures the bytes of cached objects, from which flow control estimates the cost of a list.
 mod size;
@@ -33,14 +32,14 @@ mod size;
 mod watchers;
 
 use by_node::NodeIndex;
-pub(crate) use conversion_budget::ConversionMemoryBudget;
-pub(crate) use entry::Entry;
 use entry::EntryFormat;
 pub(crate) use entry::forms::{ConversionClaim, FormId};
-pub(crate) use event::{CacheEvent, EventKind, WatcherEvent};
+pub(crate) use entry::{Entry, Reconvert, not_encodable};
+pub(crate) use event::{CacheEvent, EventKind, FrameEncoding, WatcherEvent};
 use filter::WatchScope;
 pub(crate) use filter::{CacheFilter, ResourceScope};
 pub(crate) use follower::CacheFollower;
+pub(crate) use memory::{BodyError, CacheMemory};
 pub(crate) use reduction::Reduction;
 use watchers::Watchers;
 
@@ -51,12 +50,16 @@ use kontiki_registry::SharedStrategy;
 pub(crate) const RECENT_EVENTS_MAX: usize = 4096;
 /// Bytes of objects that the kept events may hold; beyond it the oldest are dropped first.
 const RECENT_EVENT_BYTES_MAX: usize = 16 << 20;
+/// The same while the events of all resources exceed their share of the memory.
+const RECENT_EVENT_BYTES_MIN: usize = 128 << 10;
 /// Events that are queued for one watcher. The watch ends when its queue is full, and the client
 /// starts a new one, or lists again. The more objects such a list would have, the longer the queue.
 pub(crate) const WATCHER_QUEUE_EVENTS_MIN: usize = 1024;
 const WATCHER_QUEUE_EVENTS_MAX: usize = 32_768;
 /// A queue grows beyond its least length only while its events would fit into this size.
 const WATCHER_QUEUE_BYTES_MAX: usize = 128 << 20;
+/// The length of queues while the events have twice their share, although the histories are short.
+const WATCHER_QUEUE_EVENTS_WITHOUT_ROOM: usize = 128;
 /// The nodes whose last dropped event is remembered. At the limit all are forgotten.
 const NODES_WITH_DROPPED_EVENTS_MAX: usize = 32_768;
 
@@ -93,6 +96,7 @@ pub(crate) enum WatchStart {
 /// The cache of one resource.
 pub(crate) struct Cache {
     prefix: String,
+    memory: Arc<CacheMemory>,
     entry_format: RwLock<EntryFormat>,
     followers: Vec<Box<dyn CacheFollower>>,
     inner: RwLock<CacheContents>,
@@ -121,10 +125,15 @@ struct CacheContents {
 }
 
 impl Cache {
-    pub(crate) fn new(prefix: String, strategy: SharedStrategy) -> Cache {
+    pub(crate) fn new(
+        prefix: String,
+        strategy: SharedStrategy,
+        memory: &Arc<CacheMemory>,
+    ) -> Cache {
         Cache {
+            entry_format: RwLock::new(EntryFormat::new(&prefix, strategy, None, memory)),
             prefix,
-            entry_format: RwLock::new(EntryFormat::new(strategy, None)),
+            memory: memory.clone(),
             followers: Vec::new(),
             inner: RwLock::default(),
         }
@@ -135,9 +144,10 @@ impl Cache {
         prefix: String,
         strategy: SharedStrategy,
         revision: u64,
+        memory: &Arc<CacheMemory>,
     ) -> Cache {
-        let mut cache = Cache::new(prefix, strategy);
-        cache.entry_format.get_mut().form = Some(FormId::STORED_AT_UNKNOWN_REVISION);
+        let mut cache = Cache::new(prefix, strategy.clone(), memory);
+        cache.set_form(strategy, FormId::STORED_AT_UNKNOWN_REVISION);
         let inner = cache.inner.get_mut();
         inner.revision = revision;
         inner.forget_history_until(revision);
@@ -237,7 +247,8 @@ impl Cache {
     /// converted on demand. All watches end, so that their clients restart them. Called in the
     /// thread that applies writes.
     pub(crate) fn set_form(&self, strategy: SharedStrategy, form: FormId) {
-        *self.entry_format.write() = EntryFormat::new(strategy, Some(form));
+        *self.entry_format.write() =
+            EntryFormat::new(&self.prefix, strategy, Some(form), &self.memory);
         let mut inner = self.inner.write();
         inner.recent_events.clear();
         inner.recent_event_bytes = 0;
@@ -291,7 +302,7 @@ impl Cache {
             let event = event?;
             bytes += event.estimated_bytes();
             events.push(event);
-            if bytes > RECENT_EVENT_BYTES_MAX {
+            if bytes > self.recent_event_bytes_max() {
                 self.inner.write().is_history_full = true;
                 return None;
             }
@@ -311,6 +322,13 @@ impl Cache {
         inner.history_starts_after = after;
         inner.unknown_until = inner.unknown_until.min(after);
         Some(())
+    }
+
+    fn recent_event_bytes_max(&self) -> usize {
+        match self.memory.process.events.has_room() {
+            true => RECENT_EVENT_BYTES_MAX,
+            false => RECENT_EVENT_BYTES_MIN,
+        }
     }
 
     /// Drops the events up to a revision.
@@ -365,13 +383,20 @@ impl Cache {
         }
         inner.revision = revision;
         let fitting = WATCHER_QUEUE_BYTES_MAX / event.estimated_bytes();
-        let queued_max = inner
-            .entries
-            .len()
-            .min(fitting)
-            .max(WATCHER_QUEUE_EVENTS_MIN);
+        let share = &self.memory.process.events;
+        let queued_max = match share.used() / 2 > share.limit() {
+            true => WATCHER_QUEUE_EVENTS_WITHOUT_ROOM,
+            false => (inner.entries.len().min(fitting)).max(WATCHER_QUEUE_EVENTS_MIN),
+        };
         inner.watchers.dispatch(&event, queued_max);
-        inner.push_event(event);
+        inner.recent_event_bytes += event.estimated_bytes();
+        inner.recent_events.push_back(event);
+        while inner.recent_events.len() > RECENT_EVENTS_MAX
+            || (inner.recent_event_bytes > self.recent_event_bytes_max()
+                && inner.recent_events.len() > 1)
+        {
+            inner.drop_oldest_event();
+        }
     }
 
     /// The object of this name.
@@ -385,22 +410,6 @@ impl Cache {
                 .get(keys::namespaced_name(namespace, name).as_str())
                 .cloned()
         }
-    }
-
-    /// The store key of the object that comes after `n` others in a range of this resource's keys.
-    pub(crate) fn nth_key(&self, range: &kontiki_raft::Range, n: usize) -> Option<bytes::Bytes> {
-        let start = std::str::from_utf8(range.start.strip_prefix(self.prefix.as_bytes())?).ok()?;
-        let inner = self.inner.read();
-        let (key, _) = inner
-            .entries
-            .range::<str, _>((Bound::Included(start), Bound::Unbounded))
-            .nth(n)?;
-        let key = bytes::Bytes::from(format!("{}{key}", self.prefix));
-        range
-            .end
-            .as_ref()
-            .is_none_or(|end| key < *end)
-            .then_some(key)
     }
 
     /// The objects that are bound to a node, in no order.
@@ -535,16 +544,6 @@ impl CacheContents {
             .range::<str, _>((Bound::Included(prefix), Bound::Unbounded))
             .take_while(move |(object_key, _)| object_key.starts_with(prefix))
             .map(|(_, entry)| entry)
-    }
-
-    fn push_event(&mut self, event: Arc<CacheEvent>) {
-        self.recent_event_bytes += event.estimated_bytes();
-        self.recent_events.push_back(event);
-        while self.recent_events.len() > RECENT_EVENTS_MAX
-            || (self.recent_event_bytes > RECENT_EVENT_BYTES_MAX && self.recent_events.len() > 1)
-        {
-            self.drop_oldest_event();
-        }
     }
 
     fn drop_oldest_event(&mut self) {

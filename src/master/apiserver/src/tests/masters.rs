@@ -168,6 +168,11 @@ impl Store for LaggingStore {
         self.store.get(key, at.or(Some(self.applied_revision())))
     }
 
+    fn count(&self, range: &Range, at: Option<Revision>) -> Result<u64, StoreError> {
+        self.store
+            .count(range, at.or(Some(self.applied_revision())))
+    }
+
     fn range(
         &self,
         range: Range,

@@ -9,7 +9,9 @@ use super::*;
 
 #[tokio::test]
 async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
-    let c = start_apiserver().await;
+    let memory = Arc::new(kontiki_cost::ProcessMemory::default());
+    let store = Arc::new(kontiki_raft::memory());
+    let c = start_configured(store, |config| config.memory = memory.clone()).await;
     let api = &c.server.in_process;
     let client = Client::new(api.clone(), "test");
     let create = async |namespace: &str, object: Value| {
@@ -20,9 +22,10 @@ async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
     for n in 0..300 {
         create("default", configmap(&format!("small-{n}"))).await;
     }
-    // These push the earlier events out of the cache, which keeps 16 MiB of them.
+    // These push the earlier events out of the cache, which keeps 128 KiB while memory is short.
+    let _taken = memory.events.reserve(1 << 30);
     for n in 0..20 {
-        let data = json!({"key": "x".repeat(1_000_000)});
+        let data = json!({"key": "x".repeat(7000)});
         create(
             "kube-system",
             json!({"metadata": {"name": format!("large-{n}")}, "data": data}),
@@ -35,7 +38,7 @@ async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
             label_selector: label_selector.into(),
             field_selector: field_selector.into(),
             resource_version: before.clone(),
-            is_reduced: false,
+            ..Default::default()
         };
         let mut watch = api.watch(known::configmaps(), params).await?;
         match tokio::time::timeout(DEADLINE, watch.next()).await {

@@ -16,8 +16,8 @@ use kontiki_json::Value;
 use kontiki_model::core_v1;
 use kontiki_model::{metadata, metadata_mut};
 use kontiki_reconcile::{
-    Action, CallError, Client, DeleteOptions, Informer, InformerEvent, ListParams, Reconciler,
-    if_exists,
+    Action, CallError, Client, DeleteOptions, Informer, InformerEvent, ListParams, OwnershipView,
+    Reconciler, if_exists,
 };
 use parking_lot::Mutex;
 
@@ -26,7 +26,7 @@ use crate::context::{ControllerContext, queue_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::monitored_resources::builtin_resources_in_one_version;
-use crate::views::{Condition, Namespace, PartialObjectMetadata, Pod};
+use crate::views::{Condition, Namespace, Pod};
 
 const WORKERS: usize = 10;
 const FIELD_MANAGER: &str = "namespace-controller";
@@ -368,9 +368,10 @@ impl NamespaceController {
     ) -> Result<Vec<ObjectMeta>, CallError> {
         let params = ListParams {
             namespace: namespace.to_owned(),
+            is_ownership_only: true,
             ..ListParams::default()
         };
-        let listed = self.client.list::<PartialObjectMetadata>(resource, params);
+        let listed = self.client.list::<OwnershipView>(resource, params);
         // The server does not serve every built-in resource.
         let all = if_exists(listed.await)?.unwrap_or_default();
         Ok(all.into_iter().map(|m| m.metadata).collect())

@@ -271,6 +271,10 @@ impl ResourceQuotaController {
                 ..ListParams::default()
             };
             if !has_usage_beyond_count(r) {
+                let params = ListParams {
+                    is_ownership_only: true,
+                    ..params
+                };
                 // Objects of this resource never match a scope.
                 let n = match scopes[..] {
                     [] => match self.list::<IgnoredAny>(r, params).await {

@@ -27,7 +27,7 @@ type MakeScale<'a> = &'a (dyn Fn(&Value, &WriteContext<'_>) -> Result<Value, Api
 impl Engine {
     /// The scale of a workload.
     pub(crate) async fn get_scale(&self, target: TargetObject<'_>) -> Result<Value, ApiError> {
-        let workload = self.get(target, None).await?.decode();
+        let workload = self.get(target, None).await?.read()?;
         let scale = scale_of(target.kind, &workload);
         if let (Some(paths), None) = (custom_scale_paths(target.kind), replicas_of(&scale)) {
             let path = &paths.spec_replicas.text;

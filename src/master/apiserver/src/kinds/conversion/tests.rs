@@ -12,6 +12,7 @@ use kontiki_storage::stored;
 use super::*;
 use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::kinds::served_kinds::ServedKinds;
+use crate::storage::cache::CacheMemory;
 use crate::metrics::AdmissionMetrics;
 use crate::storage::cache_feed::CacheFeed;
 
@@ -64,11 +65,16 @@ struct Caches {
 impl Caches {
     fn new() -> Caches {
         // Without RBAC roles, admission webhooks and admission policies.
+        // It keeps 64 MiB of copies.
+        let mut memory = CacheMemory::default();
+        memory.process = Arc::new(ProcessMemory::new(2 << 30));
+        let memory = Arc::new(memory);
         let kinds = ServedKinds::new(
             kontiki_api::ServedVersion::default(),
             &Arc::default(),
             &Arc::default(),
             &Arc::default(),
+            &memory,
         );
         let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom_kinds().clone());
         let client = WebhookClient {
@@ -83,7 +89,7 @@ impl Caches {
             kind.cache.clone()
         };
         let slices = cache("discovery.k8s.io", "endpointslices");
-        let converter = Converter::new(client, cache("", "services"), slices);
+        let converter = Converter::new(client, cache("", "services"), slices, memory.process.clone());
         Caches {
             kinds,
             feed,
@@ -170,7 +176,7 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     // converts.
     let batch = caches
         .converter
-        .convert_batch(&mut entries, &all, id, (custom, converter));
+        .convert_batch(&mut entries, &all, id, (custom, converter), &kind);
     assert_eq!(
         batch.await.expect("converted"),
         1,

@@ -25,7 +25,9 @@ impl CustomObjectDeleter {
     pub(super) async fn delete_all(&self, resource: &ResourcePath) -> Result<usize, ApiError> {
         let all = self.list(resource).await?;
         let is_deleted = |object: &Value| metadata(object).deletion_timestamp().is_set();
-        let to_delete = all.iter().filter(|entry| !is_deleted(&entry.decode()));
+        let to_delete = all
+            .iter()
+            .filter(|entry| !is_deleted(&entry.decode_resident()));
         // Cluster-scoped objects have an empty namespace.
         let namespaces: BTreeSet<&str> = to_delete.map(|entry| &*entry.namespace).collect();
         if namespaces.is_empty() {

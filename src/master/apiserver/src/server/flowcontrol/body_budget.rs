@@ -6,10 +6,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kontiki_cost::Mutex;
+use kontiki_cost::{Mutex, ProcessMemory};
 
-/// The bytes for the bodies of all requests that are being read or processed.
-const BODIES_BYTES_MAX: u64 = 256 << 20;
 /// The minimum charge for a body, which covers the stream that it arrives on.
 const BODY_BYTES_MIN: u64 = 16 << 10;
 /// The charge for a body without a `Content-Length`; longer bodies are rejected.
@@ -17,7 +15,7 @@ const BODY_BYTES_UNKNOWN: u64 = 3 << 20;
 
 /// Counts the bytes of bodies by user.
 #[derive(Debug, Default)]
-pub(super) struct BodyBudget(Mutex<BodyBytes>);
+pub(super) struct BodyBudget(Mutex<BodyBytes>, Arc<ProcessMemory>);
 
 #[derive(Debug, Default)]
 struct BodyBytes {
@@ -34,6 +32,10 @@ pub(super) struct BodyReservation {
 }
 
 impl BodyBudget {
+    pub(super) fn new(memory: Arc<ProcessMemory>) -> Arc<BodyBudget> {
+        Arc::new(BodyBudget(Mutex::default(), memory))
+    }
+
     /// Reserves memory for a body of this length. Returns `None` if the user would hold more than
     /// remains free.
     pub(super) fn reserve(
@@ -45,7 +47,7 @@ impl BodyBudget {
         let bytes = bytes.clamp(BODY_BYTES_MIN, BODY_BYTES_UNKNOWN);
         let mut used = self.0.lock();
         let user_bytes = used.by_user.get(user).copied().unwrap_or(0);
-        if user_bytes + bytes > BODIES_BYTES_MAX.saturating_sub(used.total) {
+        if user_bytes + bytes > self.1.request_bodies_bytes_max().saturating_sub(used.total) {
             return None;
         }
         used.total += bytes;

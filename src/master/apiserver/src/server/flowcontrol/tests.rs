@@ -9,7 +9,7 @@ use super::*;
 
 /// Flow control in which ordinary users share one seat (unit of concurrency), and queue for it.
 fn single_seat_flow_control(metrics: &Metrics) -> Arc<FlowControl> {
-    let control = FlowControl::new(metrics);
+    let control = FlowControl::new(metrics, Arc::default());
     let queuing = json!({"queues": 8, "handSize": 2, "queueLengthLimit": 10});
     let level = json!({"metadata": {"name": "one", "uid": "l"}, "spec": {"type": "Limited", "limited": {
         "nominalConcurrencyShares": 0, "borrowingLimitPercent": 0,
@@ -120,7 +120,7 @@ async fn a_cancelled_request_is_removed_from_its_queue() {
 #[tokio::test(start_paused = true)]
 async fn only_requests_of_nodes_delay_the_binding_of_pods() {
     for (group, is_delayed) in [("system:authenticated", false), ("system:nodes", true)] {
-        let control = FlowControl::new(&Metrics::default());
+        let control = FlowControl::new(&Metrics::default(), Arc::default());
         let user = UserInfo {
             name: "system:node:a".into(),
             groups: vec![group.into()],

@@ -1,12 +1,15 @@
 //! [`CacheEvent`]: a change of a cached object with its encoded watch event, which all watchers
-//! share. [`WatcherEvent`] is the event as one watcher receives it. No I/O.
+//! share. [`WatcherEvent`] is the event as one watcher receives it.
 
+use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use kontiki_cost::Reservation;
 use kontiki_storage::stored::ServedJson;
 
 use super::entry::{Entry, EntryError, EntryFormat};
+use super::memory::{BodyError, Evictable};
 use super::reduction::Reduction;
 use crate::storage::cache::entry::forms::FormId;
 
@@ -38,6 +41,37 @@ impl EventKind {
 }
 
 const FRAME_SUFFIX: &[u8] = b"}\n";
+/// What an event counts beyond its object.
+const EVENT_BYTES: usize = 256;
+
+/// An encoding of an event.
+#[derive(Clone, Copy)]
+pub(crate) enum FrameEncoding {
+    /// A line of JSON with this type, which the selectors of a watcher can change.
+    Json(EventKind),
+    Protobuf,
+    /// A line of JSON with the reduced form.
+    Reduced,
+}
+
+impl FrameEncoding {
+    const COUNT: usize = 5;
+
+    fn index(self) -> usize {
+        match self {
+            FrameEncoding::Json(kind) => kind as usize,
+            FrameEncoding::Protobuf => 3,
+            FrameEncoding::Reduced => 4,
+        }
+    }
+}
+
+/// The encodings of an event. Each is made when the first watcher needs it.
+enum Frames {
+    Kept([OnceLock<Bytes>; FrameEncoding::COUNT]),
+    /// Those of a large object.
+    Evictable([Evictable; FrameEncoding::COUNT]),
+}
 
 /// A change of an object.
 pub(crate) struct CacheEvent {
@@ -49,21 +83,36 @@ pub(crate) struct CacheEvent {
     pub(crate) new: Option<Arc<Entry>>,
     /// The object before the change.
     pub(crate) old: Option<Arc<Entry>>,
-    /// The encoded watch event, as one line of JSON.
-    frame: Bytes,
-    /// The encoded event for watchers whose selector matches the object only since this change.
-    as_added: OnceLock<Bytes>,
-    /// The object and the encoded event for watchers whose selector no longer matches it.
-    as_deleted: OnceLock<(Bytes, Bytes)>,
-    /// `frame` as protobuf, encoded on first use.
-    as_protobuf: OnceLock<Bytes>,
-    /// `frame` with the reduced form, encoded on first use.
-    as_reduced: OnceLock<Bytes>,
+    frames: Frames,
     /// See [`CacheEvent::changes_reduced_form`].
     changes_reduced_form: OnceLock<bool>,
+    reservation: Reservation,
 }
 
 impl CacheEvent {
+    fn new(revision: u64, old: Option<Arc<Entry>>, new: Option<Arc<Entry>>) -> CacheEvent {
+        let (kind, object) = match (&old, &new) {
+            (None, Some(new)) => (EventKind::Added, new),
+            (Some(_), Some(new)) => (EventKind::Modified, new),
+            (Some(old), None) => (EventKind::Deleted, old),
+            (None, None) => unreachable!("a change has an object"),
+        };
+        let (memory, objects) = (object.memory(), old.iter().chain(&new));
+        let bytes = objects.clone().map(|entry| entry.resident_len()).max();
+        CacheEvent {
+            revision,
+            kind,
+            frames: match objects.clone().any(|entry| entry.is_large()) {
+                true => Frames::Evictable(std::array::from_fn(|_| Evictable::new(memory))),
+                false => Frames::Kept(Default::default()),
+            },
+            changes_reduced_form: OnceLock::new(),
+            reservation: (memory.process.events).reserve(bytes.unwrap_or(0) + EVENT_BYTES),
+            new,
+            old,
+        }
+    }
+
     /// The event for a created or updated object. `form` is the API version and CRD revision of a
     /// custom resource; `None` for built-in kinds.
     pub(super) fn for_write(
@@ -84,43 +133,19 @@ impl CacheEvent {
             kind.frame_prefix(),
             FRAME_SUFFIX,
         )?;
-        let new = Some(Arc::new(Entry::new(
-            object_key,
-            revision,
-            served,
-            format_and_form,
-        )?));
-        Ok(CacheEvent {
-            revision,
-            kind,
-            new,
-            old,
-            frame,
-            as_added: OnceLock::new(),
-            as_deleted: OnceLock::new(),
-            as_protobuf: OnceLock::new(),
-            as_reduced: OnceLock::new(),
-            changes_reduced_form: OnceLock::new(),
-        })
+        let new = Arc::new(Entry::new(object_key, revision, served, format_and_form)?);
+        let event = CacheEvent::new(revision, old, Some(new));
+        match (&event.frames, &event.new) {
+            // The object and this frame share their bytes.
+            (Frames::Kept(frames), _) => _ = frames[FrameEncoding::Json(kind).index()].set(frame),
+            (Frames::Evictable(_), Some(new)) => new.warm(object_in_frame(kind, &frame)),
+            (Frames::Evictable(_), None) => {}
+        }
+        Ok(event)
     }
 
     pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> CacheEvent {
-        let object = old.served_json().at_revision(revision);
-        let frame = encode_frame(EventKind::Deleted, &object);
-        let as_deleted = OnceLock::from((object, frame.clone()));
-        let kind = EventKind::Deleted;
-        CacheEvent {
-            revision,
-            kind,
-            new: None,
-            old: Some(old),
-            frame,
-            as_added: OnceLock::new(),
-            as_deleted,
-            as_protobuf: OnceLock::new(),
-            as_reduced: OnceLock::new(),
-            changes_reduced_form: OnceLock::new(),
-        }
+        CacheEvent::new(revision, Some(old), None)
     }
 
     /// Whether watchers of the reduced form get this event.
@@ -134,42 +159,38 @@ impl CacheEvent {
 
     /// The memory that the event keeps in use, in bytes; an estimate.
     pub(crate) fn estimated_bytes(&self) -> usize {
-        let old_bytes = self.old.as_ref().map_or(0, |old| old.len());
-        // The constant stands for the event's other fields.
-        self.frame.len().max(old_bytes) + 256
+        self.reservation.bytes()
     }
 
-    /// The object and the encoded event for this type.
-    fn object_and_frame(&self, kind: EventKind) -> (Bytes, Bytes) {
-        match (kind, &self.new, &self.old) {
-            (EventKind::Deleted, _, Some(old)) => self
-                .as_deleted
-                .get_or_init(|| {
-                    let object = old.served_json().at_revision(self.revision);
-                    let frame = encode_frame(EventKind::Deleted, &object);
-                    (object, frame)
-                })
-                .clone(),
-            (_, Some(new), _) if kind == self.kind => (new.bytes(), self.frame.clone()),
-            (_, Some(new), _) => (
-                new.bytes(),
-                self.as_added
-                    .get_or_init(|| encode_frame(kind, &new.bytes()))
-                    .clone(),
-            ),
-            _ => unreachable!("a deletion has an old object, and a write a new one"),
+    fn frame(
+        &self,
+        encoding: FrameEncoding,
+        encode: impl FnOnce() -> Result<Bytes, BodyError>,
+    ) -> Result<Bytes, BodyError> {
+        let kept = match &self.frames {
+            Frames::Evictable(frames) => return frames[encoding.index()].get_or_try_init(encode),
+            Frames::Kept(frames) => &frames[encoding.index()],
+        };
+        if let Some(frame) = kept.get() {
+            return Ok(frame.clone());
         }
+        let frame = encode()?;
+        Ok(kept.get_or_init(|| frame).clone())
     }
 }
 
 /// Encodes a watch event.
-pub(crate) fn encode_frame(kind: EventKind, object: &[u8]) -> Bytes {
+fn encode_frame(kind: EventKind, object: &[u8]) -> Bytes {
     let opening = kind.frame_prefix();
     let mut out = BytesMut::with_capacity(opening.len() + object.len() + FRAME_SUFFIX.len());
     out.put_slice(opening);
     out.put_slice(object);
     out.put_slice(FRAME_SUFFIX);
     out.freeze()
+}
+
+fn object_in_frame(kind: EventKind, frame: &Bytes) -> Bytes {
+    frame.slice(kind.frame_prefix().len()..frame.len() - FRAME_SUFFIX.len())
 }
 
 /// An event as one watcher receives it.
@@ -250,49 +271,62 @@ impl WatcherEvent {
         }
     }
 
-    /// The object.
-    pub(crate) fn object(&self) -> Bytes {
-        match &self.source {
-            DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes(),
-            DeliverySource::Converted(e, revision) => e.served_json().at_revision(*revision),
-            DeliverySource::Change(e) => e.object_and_frame(self.event_type).0,
-            DeliverySource::InitialState(e) => e.bytes(),
+    fn entry(&self) -> &Entry {
+        let entry = match &self.source {
+            DeliverySource::Change(e) if self.event_type == EventKind::Deleted => e.old.as_ref(),
+            DeliverySource::Change(e) => e.new.as_ref(),
+            DeliverySource::InitialState(e) | DeliverySource::Converted(e, _) => Some(e),
+        };
+        entry.expect("a deletion has an old object, and a write a new one")
+    }
+
+    /// The JSON of [`Self::entry`] with the revision of the change, which a deletion has not
+    /// written to the object.
+    fn at_own_revision(&self, json: Cow<'_, ServedJson>) -> Bytes {
+        match self.entry().revision == self.revision() {
+            true => json.into_owned().bytes,
+            false => json.at_revision(self.revision()),
         }
     }
 
-    /// The event as protobuf. Watchers that get a change with the same type share the result of one
-    /// call of `encode`.
-    pub(crate) fn shared_protobuf_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
-        self.shared_frame(|e| &e.as_protobuf, encode)
+    /// The object.
+    pub(crate) fn object(&self) -> Result<Bytes, BodyError> {
+        match self.event().filter(|_| !self.entry().is_large()) {
+            Some(_) => Ok(object_in_frame(self.event_type, &self.json_frame()?)),
+            None => Ok(self.at_own_revision(self.entry().served_json()?)),
+        }
     }
 
-    /// As [`Self::shared_protobuf_frame`], for the reduced form.
-    pub(crate) fn shared_reduced_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
-        self.shared_frame(|e| &e.as_reduced, encode)
+    /// See [`Entry::resident_json`].
+    pub(crate) fn resident_object(&self) -> Result<Bytes, BodyError> {
+        match self.entry().is_large() {
+            true => Ok(self.at_own_revision(self.entry().resident_json())),
+            false => self.object(),
+        }
     }
 
-    fn shared_frame(
+    /// The event in another encoding than JSON. Watchers that get a change with the same type share
+    /// the result of one call of `encode`.
+    pub(crate) fn shared_frame(
         &self,
-        slot: fn(&CacheEvent) -> &OnceLock<Bytes>,
-        encode: impl FnOnce() -> Bytes,
-    ) -> Bytes {
-        match &self.source {
-            DeliverySource::Change(e) if e.kind == self.event_type => {
-                slot(e).get_or_init(encode).clone()
-            }
-            DeliverySource::Change(_)
-            | DeliverySource::InitialState(_)
-            | DeliverySource::Converted(..) => encode(),
+        encoding: FrameEncoding,
+        encode: impl FnOnce() -> Result<Bytes, BodyError>,
+    ) -> Result<Bytes, BodyError> {
+        match self.event().filter(|e| e.kind == self.event_type) {
+            Some(event) => event.frame(encoding, encode),
+            None => encode(),
         }
     }
 
     /// The event as a line of JSON.
-    pub(crate) fn json_frame(&self) -> Bytes {
-        match &self.source {
-            DeliverySource::Converted(..) => encode_frame(self.event_type, &self.object()),
-            DeliverySource::Change(e) if e.kind == self.event_type => e.frame.clone(),
-            DeliverySource::Change(e) => e.object_and_frame(self.event_type).1,
-            DeliverySource::InitialState(e) => encode_frame(self.event_type, &e.bytes()),
+    pub(crate) fn json_frame(&self) -> Result<Bytes, BodyError> {
+        let encode = || {
+            let object = self.at_own_revision(self.entry().served_json()?);
+            Ok(encode_frame(self.event_type, &object))
+        };
+        match self.event() {
+            Some(event) => event.frame(FrameEncoding::Json(self.event_type), encode),
+            None => encode(),
         }
     }
 }

@@ -63,18 +63,17 @@ fn filter(labels: &str, fields: &str) -> CacheFilter {
 fn drain(s: &mut Subscription) -> Vec<(EventKind, String, u64)> {
     let mut out = Vec::new();
     while let Ok(d) = s.queue.try_recv() {
-        let v: Value = serde_json::from_slice(&d.object()).expect("JSON");
-        let frame: Value = serde_json::from_slice(&d.json_frame()).expect("JSON");
+        let json_frame = d.json_frame().expect("in memory");
+        let v: Value = serde_json::from_slice(&d.object().expect("in memory")).expect("JSON");
+        let frame: Value = serde_json::from_slice(&json_frame).expect("JSON");
         assert_eq!(frame, json!({"type": d.event_type.as_str(), "object": v}));
         assert_eq!(v["metadata"]["resourceVersion"], d.revision().to_string());
         // Watchers share an encoding only if they get the same type. The closure encodes the event
         // unless a shared encoding exists.
-        assert_eq!(d.shared_protobuf_frame(|| d.json_frame()), d.json_frame());
+        let shared = |own| d.shared_frame(FrameEncoding::Protobuf, || Ok(own)).unwrap();
+        assert_eq!(shared(json_frame.clone()), json_frame);
         let is_shared = d.event().is_some_and(|e| e.kind == d.event_type);
-        assert_eq!(
-            d.shared_protobuf_frame(bytes::Bytes::new) == d.json_frame(),
-            is_shared
-        );
+        assert_eq!(shared(bytes::Bytes::new()) == json_frame, is_shared);
         out.push((
             d.event_type,
             v["metadata"]["name"].as_str().expect("named").to_owned(),
@@ -90,6 +89,7 @@ async fn events_follow_the_selectors_of_each_watcher() {
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
         SharedStrategy::BuiltIn(&NodeNameStrategy),
+        &Arc::default(),
     ));
     put_or_delete_pod(&store, "a", Some(encoded_pod("a", "x", ""))).await;
     let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
@@ -167,6 +167,7 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
         SharedStrategy::BuiltIn(&NodeNameStrategy),
+        &Arc::default(),
     ));
     let _observation = store
         .observe(
@@ -194,7 +195,11 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
 async fn compacted_events_and_unused_caches_are_dropped() {
     let store = kontiki_raft::memory();
     let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
-    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy));
+    let cache = Arc::new(Cache::new(
+        "/registry/core/pods/".into(),
+        strategy,
+        &Arc::default(),
+    ));
     let custom = Arc::<crate::kinds::custom_kinds::CustomKinds>::default();
     let feed = Arc::new(CacheFeed::new([cache.clone()], custom.clone()));
     let _observation = store.observe(Range::prefix("/registry/"), feed.clone());
@@ -230,10 +235,12 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
         SharedStrategy::BuiltIn(&NodeNameStrategy),
+        &Arc::default(),
     ));
     let other = Arc::new(Cache::new(
         "/registry/core/nodes/".into(),
         SharedStrategy::BuiltIn(&NodeNameStrategy),
+        &Arc::default(),
     ));
     let feed = CacheFeed::new([cache.clone(), other.clone()], Arc::default());
     let kept = stored_pod("kept", encoded_pod("kept", "x", ""), 3);
@@ -306,6 +313,7 @@ async fn a_busy_cluster_does_not_end_the_watches_of_quiet_nodes_and_objects() {
     let cache = Arc::new(Cache::new(
         "/registry/core/pods/".into(),
         SharedStrategy::BuiltIn(&NodeNameStrategy),
+        &Arc::default(),
     ));
     let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
     let _observation = store
@@ -364,7 +372,11 @@ async fn a_busy_cluster_does_not_end_the_watches_of_quiet_nodes_and_objects() {
 #[test]
 fn a_changed_definition_does_not_hide_a_deletion_from_before_the_load() {
     let strategy = || SharedStrategy::BuiltIn(&NodeNameStrategy);
-    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy()));
+    let cache = Arc::new(Cache::new(
+        "/registry/core/pods/".into(),
+        strategy(),
+        &Arc::default(),
+    ));
     cache.load(BTreeMap::new(), 200);
     let old = cache.decode_entry("ns/a", &encoded_pod("a", "x", ""), 100);
     let deletion = CacheEvent::for_deletion(Arc::new(old.expect("decoded")), 150);
@@ -382,7 +394,7 @@ fn a_changed_definition_does_not_hide_a_deletion_from_before_the_load() {
 #[test]
 fn history_that_was_read_in_part_is_not_added() {
     let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
-    let cache = Cache::new("/registry/core/pods/".into(), strategy);
+    let cache = Cache::new("/registry/core/pods/".into(), strategy, &Arc::default());
     cache.load(BTreeMap::new(), 200);
     let old = cache.decode_entry("ns/a", &encoded_pod("a", "x", ""), 100);
     let deletion = CacheEvent::for_deletion(Arc::new(old.expect("decoded")), 150);
@@ -399,7 +411,7 @@ fn history_that_was_read_in_part_is_not_added() {
 #[tokio::test]
 async fn compressed_events_are_served_and_selected_like_other_objects() {
     let strategy = SharedStrategy::BuiltIn(kontiki_registry::strategy("", "events"));
-    let cache = Cache::new("/registry/core/events/".into(), strategy);
+    let cache = Cache::new("/registry/core/events/".into(), strategy, &Arc::default());
     for message in [String::new(), "ü".repeat(100_000)] {
         let mut event = json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": "e"},
             "involvedObject": {"kind": "Pod", "name": "ü"}, "message": message, "type": "Normal"});
@@ -408,8 +420,8 @@ async fn compressed_events_are_served_and_selected_like_other_objects() {
             .expect("readable");
         event["metadata"]["resourceVersion"] = "7".into();
         assert_eq!(entry.decode(), event);
-        assert_eq!(entry.len(), entry.bytes().len());
-        assert!(entry.bytes()[entry.body_offset()..].starts_with(b"\"metadata\""));
+        assert_eq!(entry.len(), entry.bytes().unwrap().len());
+        assert!(entry.bytes().unwrap()[entry.body_offset()..].starts_with(b"\"metadata\""));
         let fields = [
             "involvedObject.kind",
             "involvedObject.name",
@@ -426,7 +438,11 @@ async fn compressed_events_are_served_and_selected_like_other_objects() {
 async fn a_resumed_watch_of_a_node_or_an_object_gets_what_it_has_missed() {
     let store = kontiki_raft::memory();
     let strategy = SharedStrategy::BuiltIn(&NodeNameStrategy);
-    let cache = Arc::new(Cache::new("/registry/core/pods/".into(), strategy));
+    let cache = Arc::new(Cache::new(
+        "/registry/core/pods/".into(),
+        strategy,
+        &Arc::default(),
+    ));
     let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
     let _observation = store
         .observe(Range::prefix("/registry/"), feed)

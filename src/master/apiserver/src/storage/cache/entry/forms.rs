@@ -7,10 +7,9 @@
 use std::sync::Arc;
 
 use kontiki_base::CancellationToken;
-use kontiki_cost::Mutex;
+use kontiki_cost::{Mutex, Reservation};
 
 use crate::storage::cache::Entry;
-use crate::storage::cache::conversion_budget::{ConversionMemoryBudget, GrowthReservation};
 
 /// Identifies a form: an API version at one revision of the CustomResourceDefinition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,8 +34,8 @@ impl FormId {
 pub(in crate::storage::cache) struct Forms {
     id: FormId,
     conversions: Mutex<Vec<(FormId, CachedConversion)>>,
-    /// The memory that this form needs beyond the stored object, if it is significant.
-    growth: Option<GrowthReservation>,
+    /// The memory of this form, unless it shares its bytes with the stored object.
+    copy: Option<Reservation>,
 }
 
 #[derive(Debug)]
@@ -57,18 +56,15 @@ pub(crate) enum ConversionClaim {
 
 impl Forms {
     pub(in crate::storage::cache) fn new(id: FormId) -> Box<Forms> {
-        Forms::with_growth(id, None)
+        Forms::of_copy(id, None)
     }
 
     /// The forms of an object that was converted.
-    pub(in crate::storage::cache) fn with_growth(
-        id: FormId,
-        growth: Option<GrowthReservation>,
-    ) -> Box<Forms> {
+    pub(in crate::storage::cache) fn of_copy(id: FormId, copy: Option<Reservation>) -> Box<Forms> {
         Box::new(Forms {
             id,
             conversions: Mutex::default(),
-            growth,
+            copy,
         })
     }
 }
@@ -119,14 +115,9 @@ impl Entry {
     }
 
     /// Keeps the object in another form for later requests, if there is enough memory for it.
-    pub(crate) fn cache_form(
-        &self,
-        form: FormId,
-        entry: &Arc<Entry>,
-        memory: &ConversionMemoryBudget,
-    ) {
-        let has_grown = entry.forms.as_ref().is_some_and(|f| f.growth.is_some());
-        if has_grown && !memory.has_room_to_cache() {
+    pub(crate) fn cache_form(&self, form: FormId, entry: &Arc<Entry>) {
+        let is_copy = entry.forms.as_ref().is_some_and(|f| f.copy.is_some());
+        if is_copy && !self.memory().process.copies.has_room() {
             return;
         }
         if let Some(forms) = &self.forms {
