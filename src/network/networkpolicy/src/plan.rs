@@ -14,15 +14,16 @@ use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::gateway_source::gateway_source_address;
 use kontiki_host::links::vxlan_link_address;
 
-use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy};
+use crate::policy::{Direction, NodeAddresses, ParsedNetworkPolicy};
 use crate::views::{PeerNodeView, PodView, PolicyView};
 
+mod chains;
 mod elements;
 mod rules;
 mod table;
 
+use chains::{ChainContext, ChainKey, PodChains, Policies};
 use elements::ElementKey;
-use rules::ChainSpec;
 pub use rules::TABLE_NAME;
 pub(crate) use rules::block_unused_family_commands;
 pub use table::TableChanges;
@@ -77,10 +78,10 @@ struct ReportedPod {
 /// A pod of this node, by its address.
 #[derive(Debug, Default)]
 struct LocalPod {
-    /// The names of the policies that select the pod, in its namespace.
-    policies: BTreeSet<String>,
-    /// The pod's chains, by direction; a missing direction uses [`rules::UNRESTRICTED_CHAIN`].
-    chains: BTreeMap<Direction, Arc<ChainSpec>>,
+    /// The policies that select the pod.
+    policies: Policies,
+    /// The pod's chains; a direction without one uses [`rules::UNRESTRICTED_CHAIN`].
+    chains: Vec<Arc<ChainKey>>,
 }
 
 /// The node settings that the table depends on.
@@ -99,7 +100,9 @@ pub struct TableOptions {
 #[derive(Debug, Default)]
 pub struct PolicyPlan {
     node_name: String,
-    policies: BTreeMap<String, BTreeMap<String, ParsedNetworkPolicy>>,
+    policies: BTreeMap<String, Policies>,
+    last_policy_version: u64,
+    chains: PodChains,
     nodes: BTreeMap<String, NodeAddresses>,
     reported_pods: HashMap<Arc<ObjectName>, ReportedPod>,
     address_owners: HashMap<IpAddr, BTreeSet<AddressOwner>>,
@@ -128,8 +131,11 @@ impl PolicyPlan {
 
     /// Adds or replaces a policy, or removes it with `None`.
     pub fn set_policy(&mut self, name: &ObjectName, policy: Option<&PolicyView>) {
-        let policy =
-            policy.map(|p| ParsedNetworkPolicy::new(self.family(), &name.namespace, &p.spec));
+        self.last_policy_version += 1;
+        let (family, version) = (self.family(), self.last_policy_version);
+        let parse =
+            |p: &PolicyView| ParsedNetworkPolicy::new(family, &name.namespace, &p.spec, version);
+        let policy = policy.map(parse).map(Arc::new);
         for (ip, local_pod) in &mut self.local_pods {
             let Some(pod) = self.pods.by_address.get(ip) else {
                 continue;
@@ -137,13 +143,11 @@ impl PolicyPlan {
             if pod.metadata.namespace != name.namespace {
                 continue;
             }
-            let selects = |p: &ParsedNetworkPolicy| p.pod_selector.matches(&pod.metadata.labels);
-            let was_selected = if policy.as_ref().is_some_and(selects) {
-                !local_pod.policies.insert(name.name.clone())
-            } else {
-                local_pod.policies.remove(&name.name)
-            };
-            if was_selected || local_pod.policies.contains(&name.name) {
+            let was_selected = local_pod.policies.remove(&name.name).is_some();
+            let selecting =
+                (policy.iter()).filter(|p| p.pod_selector.matches(&pod.metadata.labels));
+            (local_pod.policies).extend(selecting.map(|p| (name.name.clone(), p.clone())));
+            if was_selected || local_pod.policies.contains_key(&name.name) {
                 self.changed_pods.insert(*ip);
             }
         }
@@ -200,6 +204,7 @@ impl PolicyPlan {
             elements.add_to_set(&gateways, ElementKey::Address(addresses.gateway_address));
             self.nodes.insert(name.to_owned(), addresses);
         }
+        self.chains.nodes_version += 1;
         self.changed_pods.extend(self.local_pods.keys());
     }
 
@@ -257,7 +262,9 @@ impl PolicyPlan {
             let selecting = policies.into_iter().flatten();
             let selecting = selecting.filter(|(_, p)| p.pod_selector.matches(&pod.metadata.labels));
             let local_pod = self.local_pods.entry(ip).or_default();
-            local_pod.policies = selecting.map(|(name, _)| name.clone()).collect();
+            local_pod.policies = selecting
+                .map(|(name, p)| (name.clone(), p.clone()))
+                .collect();
         }
         if local.is_some() || self.local_pods.contains_key(&ip) {
             self.changed_pods.insert(ip);
@@ -282,33 +289,32 @@ impl PolicyPlan {
 
     /// Assigns the chains of changed local pods.
     fn update_local_pods(&mut self) {
-        let mut specs = HashMap::new();
+        // They are released after the new chains are acquired, so that shared chains and sets stay.
+        let mut replaced = Vec::new();
         for ip in std::mem::take(&mut self.changed_pods) {
             let pod = self.pods.by_address.get(&ip);
             let namespace = pod
                 .filter(|p| p.node_name == self.node_name)
                 .map(|p| p.metadata.namespace.clone());
             let local_pod = self.local_pods.entry(ip).or_default();
-            let old = std::mem::take(&mut local_pod.chains);
+            replaced.append(&mut local_pod.chains);
             for direction in Direction::BOTH {
                 let map = rules::pods_map(direction).into();
                 let Some(namespace) = &namespace else {
                     self.table.elements.remove(&map, ElementKey::Address(ip));
                     continue;
                 };
-                // Many pods have the same policies.
-                let key = (direction, namespace.clone(), local_pod.policies.clone());
-                let spec = specs.entry(key).or_insert_with(|| {
-                    let policies = self.policies.get(namespace);
-                    let selecting = local_pod.policies.iter();
-                    let selecting =
-                        selecting.filter_map(|name| Some((name.as_str(), policies?.get(name)?)));
-                    chain_spec(direction, namespace, selecting, &self.nodes)
-                });
-                let chain = match spec {
-                    Some(spec) => {
-                        local_pod.chains.insert(direction, spec.clone());
-                        self.table.acquire_chain(spec, &self.pods)
+                let mut context = ChainContext {
+                    direction,
+                    namespace,
+                    nodes: &self.nodes,
+                    pods: &self.pods,
+                    table: &mut self.table,
+                };
+                let chain = match self.chains.acquire(&local_pod.policies, &mut context) {
+                    Some((key, name)) => {
+                        local_pod.chains.push(key);
+                        name
                     }
                     None => rules::UNRESTRICTED_CHAIN.into(),
                 };
@@ -323,42 +329,14 @@ impl PolicyPlan {
             } else {
                 self.table.elements.remove(&pairs, pair);
             }
-            // The old chains are released after the new chains are acquired, so that shared chains
-            // and sets are kept.
-            for spec in old.values() {
-                self.table.release_chain(spec);
-            }
             if namespace.is_none() {
                 self.local_pods.remove(&ip);
             }
         }
-    }
-}
-
-/// The chain for pods with these policies; `None` if they do not restrict this direction.
-fn chain_spec<'a>(
-    direction: Direction,
-    namespace: &str,
-    policies: impl Iterator<Item = (&'a str, &'a ParsedNetworkPolicy)>,
-    nodes: &BTreeMap<String, NodeAddresses>,
-) -> Option<Arc<ChainSpec>> {
-    let (mut rules, mut names) = (MergedRules::default(), Vec::new());
-    for (name, policy) in policies {
-        if let Some(policy_rules) = policy.rules(direction) {
-            names.push(name);
-            policy_rules.iter().for_each(|rule| rules.add(rule));
+        for key in replaced {
+            self.chains.release(&key, &mut self.table);
         }
     }
-    if names.is_empty() || rules.allows_all() {
-        return None;
-    }
-    rules.add_node_tunnel_addresses(nodes);
-    let comment = format!("{namespace}/{}", names.join(" "));
-    Some(Arc::new(ChainSpec {
-        direction,
-        comment,
-        rules,
-    }))
 }
 
 #[cfg(test)]

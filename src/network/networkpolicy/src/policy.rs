@@ -59,13 +59,20 @@ pub(crate) struct NodeAddresses {
 /// allows nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct ParsedNetworkPolicy {
+    /// No other policy of its plan has had this number.
+    pub(crate) version: u64,
     pub(crate) pod_selector: Selector,
     egress: Option<Vec<TrafficRule>>,
     ingress: Option<Vec<TrafficRule>>,
 }
 
 impl ParsedNetworkPolicy {
-    pub(crate) fn new(family: IpFamily, namespace: &str, spec: &PolicySpec) -> ParsedNetworkPolicy {
+    pub(crate) fn new(
+        family: IpFamily,
+        namespace: &str,
+        spec: &PolicySpec,
+        version: u64,
+    ) -> ParsedNetworkPolicy {
         let has_type = |kind: PolicyType, default: bool| match &*spec.policy_types {
             [] => default,
             types => types.iter().any(|t| *t == kind),
@@ -77,6 +84,7 @@ impl ParsedNetworkPolicy {
                 .collect()
         };
         ParsedNetworkPolicy {
+            version,
             // An invalid selector selects all pods, so that the namespace is not left unprotected.
             pod_selector: selector(&spec.pod_selector).unwrap_or_default(),
             egress: has_type(PolicyType::Egress, !spec.egress.is_empty())
@@ -105,6 +113,10 @@ pub(crate) struct TrafficRule {
 }
 
 impl TrafficRule {
+    pub(crate) fn allows_all(&self) -> bool {
+        self.ports.is_none() && self.peers.is_none()
+    }
+
     fn new(family: IpFamily, namespace: &str, view: &RuleView) -> TrafficRule {
         TrafficRule {
             ports: (!view.ports.is_empty()).then(|| Ports::new(&view.ports)),
@@ -301,10 +313,5 @@ impl MergedRules {
             let numbers: Ranges = in_network.map(ip::to_integer).map(|n| (n, n)).collect();
             peers.ip_blocks.extend(&numbers);
         }
-    }
-
-    /// Whether all connections are allowed.
-    pub(crate) fn allows_all(&self) -> bool {
-        self.0.get(&None).is_some_and(Option::is_none)
     }
 }

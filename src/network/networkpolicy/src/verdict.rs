@@ -71,7 +71,8 @@ impl PodConnection<'_> {
             .iter()
             .filter(|p| pod.has_own_addresses && p.metadata.namespace == pod.metadata.namespace)
         {
-            let parsed = ParsedNetworkPolicy::new(family, &policy.metadata.namespace, &policy.spec);
+            let parsed =
+                ParsedNetworkPolicy::new(family, &policy.metadata.namespace, &policy.spec, 0);
             let is_selected = parsed.pod_selector.matches(&pod.metadata.labels);
             let Some(rules) = parsed.rules(direction).filter(|_| is_selected) else {
                 continue;

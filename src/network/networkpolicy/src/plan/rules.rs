@@ -20,7 +20,17 @@ pub(crate) struct ChainSpec {
     pub(crate) direction: Direction,
     /// The policies, as a comment in the table.
     pub(crate) comment: String,
+    /// Whether it has a part of a pod's rules, and another chain decides about the other packets.
+    pub(crate) is_segment: bool,
+    /// The names of its segments.
+    pub(crate) segments: Vec<Arc<str>>,
     pub(crate) rules: MergedRules,
+}
+
+impl ChainSpec {
+    pub(crate) fn rule_count(&self, family: IpFamily) -> usize {
+        allowing_rules(family, self, |_| Arc::default(), |_| Arc::default()).len()
+    }
 }
 
 /// The maximum number of rules in a chain. Traffic that further rules would allow is dropped.
@@ -34,7 +44,12 @@ const DROPPED_CONNECTIONS_MAX: usize = 1024;
 /// and before masquerading at 100. Packets that IPVS balances pass no earlier hook after their
 /// translation.
 pub(super) const HOOK_CHAIN: &str = "postrouting";
-const HOOK: &str = "type filter hook postrouting priority 90; policy accept;";
+/// Each direction has its own chain at the hook, with these priorities, so that `accept` in a
+/// segment ends only the check of that direction.
+const HOOKS: [(&str, Direction, u8); 2] = [
+    (HOOK_CHAIN, Direction::Egress, 90),
+    ("postrouting-ingress", Direction::Ingress, 91),
+];
 const FORWARD_HOOK: &str = "type filter hook forward priority 0; policy accept;";
 const SOURCE_HOOK: &str = "type filter hook prerouting priority raw; policy accept;";
 /// The chain of pods that no policy restricts.
@@ -158,7 +173,19 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
 /// The commands that add the hooks.
 pub(super) fn hook_commands(family: IpFamily, options: &TableOptions) -> String {
     let table = nft::qualified_table_name(family, TABLE_NAME);
-    let mut out = format!("add chain {table} {HOOK_CHAIN} {{ {HOOK} }}\n");
+    let mut out = String::new();
+    for (chain, direction, priority) in HOOKS {
+        let hook = format!("type filter hook postrouting priority {priority}; policy accept;");
+        out += &format!("add chain {table} {chain} {{ {hook} }}\n");
+        if family == IpFamily::V6 {
+            out += &format!("add rule {table} {chain} {NEIGHBOUR_DISCOVERY} accept\n");
+        }
+        // The client's packets are checked for the whole life of a connection, so that a new policy
+        // also blocks existing connections.
+        out +=
+            &format!("add rule {table} {chain} ct direction reply ct state established accept\n");
+        out += &format!("add rule {table} {chain} jump check-{}\n", direction.name());
+    }
     // Packets of the node itself are not checked, so pods must not spoof its addresses. The kernel
     // only refuses such sources when it routes a packet, and not on a bridge.
     let spoofed = format!("iifname \"{}\" fib saddr type local drop", options.bridge);
@@ -166,7 +193,6 @@ pub(super) fn hook_commands(family: IpFamily, options: &TableOptions) -> String 
         "add chain {table} prerouting {{ {SOURCE_HOOK} }}\nadd rule {table} prerouting {spoofed}\n"
     );
     if family == IpFamily::V6 {
-        out += &format!("add rule {table} {HOOK_CHAIN} {NEIGHBOUR_DISCOVERY} accept\n");
         out += &format!("add chain {table} forward {{ {FORWARD_HOOK} }}\n");
         // No policy covers link-local and multicast addresses, so pods could use them to bypass all
         // policies.
@@ -179,26 +205,40 @@ pub(super) fn hook_commands(family: IpFamily, options: &TableOptions) -> String 
             out += &format!("add rule {table} forward {rule}\n");
         }
     }
-    // The client's packets are checked for the whole life of a connection, so that a new policy
-    // also blocks existing connections.
-    for rule in [
-        "ct direction reply ct state established accept",
-        "jump check-egress",
-        "jump check-ingress",
-    ] {
-        out.push_str(&format!("add rule {table} {HOOK_CHAIN} {rule}\n"));
-    }
     out
 }
 
-/// The rules of a chain. `return` continues with the check of the other direction.
+/// The rules of a chain.
 pub(super) fn chain_rules(
     family: IpFamily,
     spec: &ChainSpec,
     peer_set: impl Fn(&BTreeSet<Arc<PodPeer>>) -> Arc<str>,
     port_set: impl Fn(&(Protocol, String)) -> Arc<str>,
 ) -> Vec<String> {
-    let (ip, name) = (nft::family_name(family), spec.direction.name());
+    let mut out = allowing_rules(family, spec, peer_set, port_set);
+    if out.len() > RULES_MAX {
+        tracing::warn!(
+            policies = spec.comment,
+            rules = out.len(),
+            rules_max = RULES_MAX,
+            "network policies have too many rules for one pod; traffic that only the excess rules allow is dropped"
+        );
+        out.truncate(RULES_MAX);
+    }
+    out.extend(spec.segments.iter().map(|name| format!("jump {name}")));
+    if !spec.is_segment {
+        out.push(format!("goto drop-{}", spec.direction.name()));
+    }
+    out
+}
+
+fn allowing_rules(
+    family: IpFamily,
+    spec: &ChainSpec,
+    peer_set: impl Fn(&BTreeSet<Arc<PodPeer>>) -> Arc<str>,
+    port_set: impl Fn(&(Protocol, String)) -> Arc<str>,
+) -> Vec<String> {
+    let ip = nft::family_name(family);
     let (_, peer_field) = address_fields(spec.direction);
     let mut out = Vec::new();
     for (ports, peers) in &spec.rules.0 {
@@ -223,19 +263,9 @@ pub(super) fn chain_rules(
             Some(ports) => port_matches(ip, ports, &port_set),
         };
         for peers in &peers {
-            out.extend(ports.iter().map(|ports| format!("{peers}{ports}return")));
+            out.extend(ports.iter().map(|ports| format!("{peers}{ports}accept")));
         }
     }
-    if out.len() > RULES_MAX {
-        tracing::warn!(
-            policies = spec.comment,
-            rules = out.len(),
-            rules_max = RULES_MAX,
-            "network policies have too many rules for one pod; traffic that only the excess rules allow is dropped"
-        );
-        out.truncate(RULES_MAX);
-    }
-    out.push(format!("goto drop-{name}"));
     out
 }
 
@@ -251,8 +281,12 @@ fn port_matches(
     }
     // Avoids `meta l4proto`: in an interval set's key, nft 1.0.6 emits a byte-order conversion for
     // that single byte, which newer kernels refuse.
-    let numbers = (!numbers.is_empty())
-        .then(|| format!("ct protocol . th dport {{ {} }} ", numbers.join(", ")));
+    let numbers = match &numbers[..] {
+        [] => None,
+        // An anonymous set would slow down every later change of the table.
+        [one] => Some(format!("ct protocol {} ", one.replace(" . ", " th dport "))),
+        many => Some(format!("ct protocol . th dport {{ {} }} ", many.join(", "))),
+    };
     let names = ports.names.iter().map(|port| {
         let set = port_set(port);
         format!("{ip} daddr . meta l4proto . th dport @{set} ")

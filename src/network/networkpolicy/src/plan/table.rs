@@ -239,7 +239,10 @@ impl PolicyTable {
         }
         let peer_set = |peers: &BTreeSet<Arc<PodPeer>>| self.peer_sets[peers].name.clone();
         let port_set = |port: &(Protocol, String)| self.port_sets[port].name.clone();
-        for (spec, chain) in self.chains.iter().filter(|(_, c)| is_included(&c.name)) {
+        let mut chains = Vec::from_iter(self.chains.iter().filter(|(_, c)| is_included(&c.name)));
+        // A jump needs its target.
+        chains.sort_by_key(|(spec, _)| !spec.is_segment);
+        for (spec, chain) in chains {
             let comment = rules::comment(&spec.comment);
             add("chain", &chain.name, &format!("{{ {comment}}}"));
             for rule in rules::chain_rules(self.family, spec, peer_set, port_set) {

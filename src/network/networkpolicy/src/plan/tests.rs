@@ -208,9 +208,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_table_treats_packets_as_the_model_does(batches in vec(vec(change(), 1..8), 1..5)) {
+    fn the_table_treats_packets_as_the_model_does(batches in vec(vec(change(), 1..8), 1..5), segment_policies in 1..4_usize) {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let (mut plan, mut cluster) = (PolicyPlan::new(NODE, IpFamily::V4), Cluster::default());
+        plan.chains.segment_policies = segment_policies;
         let (nft, replaced) = (FakeNft::default(), FakeNft::default());
         let options = TableOptions {
             node_pod_cidr: Some(POD_RANGE.parse().expect("a range")),
@@ -287,6 +288,27 @@ async fn the_gateway_of_another_node_is_a_peer_and_masqueraded_clients_are_not()
         assert_eq!(passes(GATEWAY, pod), admits_gateway, "{peer}");
         assert!(!passes(masqueraded, pod) && !passes(pod, GATEWAY), "{peer}");
     }
+}
+
+#[test]
+fn a_change_of_one_policy_rewrites_only_its_segment() {
+    let mut plan = PolicyPlan::new(NODE, IpFamily::V4);
+    let pod = json!({"metadata": {"namespace": "ns"}, "spec": {"nodeName": NODE}, "status": {"podIPs": [{"ip": "10.244.1.1"}]}});
+    let pod = parse::<PodView>(Some(&pod)).map(Arc::new);
+    plan.set_pod(&ObjectName::new("ns", "web"), pod.as_ref(), None);
+    let mut rules_after = |names: std::ops::Range<u32>, port_of: &dyn Fn(u32) -> u32| {
+        for n in names {
+            let policy = json!({"spec": {"ingress": [{"ports": [{"port": port_of(n), "protocol": "TCP"}]}]}});
+            let name = ObjectName::new("ns", format!("p{n}"));
+            plan.set_policy(&name, parse(Some(&policy)).as_ref());
+        }
+        plan.take_changes().script().matches("th dport").count()
+    };
+    assert_eq!(rules_after(0..1000, &|n| n + 1), 1000);
+    assert!((1..200).contains(&rules_after(500..501, &|_| 2000)));
+    assert_eq!(rules_after(500..501, &|_| 2000), 0);
+    // Their segments would have more rules than a pod may have.
+    assert_eq!(rules_after(0..3000, &|n| n % 1500 + 1), 1500);
 }
 
 #[test]

@@ -16,7 +16,8 @@ enum Verdict {
 
 /// Whether the packet passes the hook.
 pub(super) fn passes(table: &FakeTable, packet: &Packet) -> bool {
-    !matches!(evaluate_chain(table, "postrouting", packet), Verdict::Drop)
+    let drops = |chain| matches!(evaluate_chain(table, chain, packet), Verdict::Drop);
+    !drops("postrouting") && !drops("postrouting-ingress")
 }
 
 fn evaluate_chain(table: &FakeTable, name: &str, packet: &Packet) -> Verdict {
@@ -115,6 +116,8 @@ fn evaluate_statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> St
             vec!["daddr", "protocol", "port"],
         ),
         ("ct protocol . th dport ", vec!["protocol", "port"]),
+        ("ct protocol ", vec!["protocol"]),
+        ("th dport ", vec!["port"]),
         ("ip saddr ", vec!["saddr"]),
         ("ip daddr ", vec!["daddr"]),
     ];
@@ -149,6 +152,7 @@ fn evaluate_statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> St
     *rest = after;
     matched(match word.strip_prefix('@') {
         Some(set) => table.sets[set].contains(&values.join(" . ")),
+        None if !word.contains('/') => contains(word, &values),
         None => {
             let range: ipnet::IpNet = word.parse().expect("a range");
             range.contains(&values[0].parse::<IpAddr>().expect("an address"))
