@@ -9,12 +9,10 @@ use anyhow::Result;
 use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_config::GatewayMode;
-use kontiki_gateway::config::{ListenerProtocol, SocketPort};
+use kontiki_gateway::config::{ConfigUpdate, ListenerProtocol, SocketPort};
 use kontiki_gateway::observations::IngressProblems;
 use kontiki_gateway::proxy::TrustedProxies;
-use kontiki_gateway::{
-    ConfigReceiver, Gateway, GatewayConfig, GatewayOptions, GatewayProxy, GatewayProxyOptions,
-};
+use kontiki_gateway::{ConfigReceiver, Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
 use kontiki_installation::KontikiConfig;
 use kontiki_reconcile::SharedInformerFactory;
 use parking_lot::Mutex;
@@ -40,10 +38,10 @@ struct RecordingProxy(GatewayProxy, GatewayPorts, GatewayProblems);
 
 #[async_trait]
 impl ConfigReceiver for RecordingProxy {
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
-        let mut listeners = config.listeners.clone();
+    async fn apply(&self, update: ConfigUpdate) -> BTreeSet<SocketPort> {
+        let mut listeners = update.config.listeners.clone();
         listeners.retain(|_, listener| listener.protocol == ListenerProtocol::Http);
-        let unbound = self.0.apply(config).await;
+        let unbound = self.0.apply(update).await;
         *self.1.lock() = Some(AppliedPorts {
             proxy: self.0.clone(),
             http: listeners.into_keys().collect(),
@@ -53,7 +51,13 @@ impl ConfigReceiver for RecordingProxy {
     }
 
     fn set_problems(&self, problems: IngressProblems) {
-        *self.2.lock() = problems;
+        let mut all = self.2.lock();
+        for (ingress, problems) in problems {
+            match problems.is_empty() {
+                true => all.remove(&ingress),
+                false => all.insert(ingress, problems),
+            };
+        }
     }
 }
 

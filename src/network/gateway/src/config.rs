@@ -4,7 +4,7 @@
 //! Listeners, virtual hosts and backends are separate, so that a change of one endpoint or route
 //! sends and replaces only that part.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -23,6 +23,68 @@ pub struct GatewayConfig {
     pub streams: BTreeMap<SocketPort, Vec<WeightedBackend>>,
     /// Backends by the name that routes refer to.
     pub backends: BTreeMap<String, GatewayBackend>,
+}
+
+/// Keys of the hosts and backends of a [`GatewayConfig`].
+#[derive(Clone, Debug, Default)]
+#[allow(missing_docs, reason = "the names are those of the maps")]
+pub struct ConfigKeys {
+    pub hosts: BTreeSet<HostKey>,
+    pub backends: BTreeSet<String>,
+}
+
+/// A new configuration, or the part of it that may have changed.
+#[derive(Clone, Debug)]
+pub struct ConfigUpdate {
+    /// All listeners and streams, and the hosts and backends among `keys` that exist.
+    pub config: GatewayConfig,
+    /// `None` for all.
+    pub keys: Option<ConfigKeys>,
+}
+
+impl From<GatewayConfig> for ConfigUpdate {
+    fn from(config: GatewayConfig) -> ConfigUpdate {
+        ConfigUpdate { config, keys: None }
+    }
+}
+
+impl GatewayConfig {
+    /// The listeners and streams, and the hosts and backends with these keys.
+    #[must_use]
+    pub fn part(&self, keys: &ConfigKeys) -> GatewayConfig {
+        fn part<K: Ord + Clone, V: Clone>(
+            all: &BTreeMap<K, V>,
+            keys: &BTreeSet<K>,
+        ) -> BTreeMap<K, V> {
+            let entry = |key: &K| Some((key.clone(), all.get(key)?.clone()));
+            keys.iter().filter_map(entry).collect()
+        }
+        GatewayConfig {
+            listeners: self.listeners.clone(),
+            hosts: part(&self.hosts, &keys.hosts),
+            streams: self.streams.clone(),
+            backends: part(&self.backends, &keys.backends),
+        }
+    }
+
+    /// Takes an update, and returns the part that it has replaced.
+    pub fn replace(&mut self, update: ConfigUpdate) -> GatewayConfig {
+        let ConfigUpdate { config: new, keys } = update;
+        let Some(keys) = keys else {
+            return std::mem::replace(self, new);
+        };
+        let old = self.part(&keys);
+        keys.hosts
+            .iter()
+            .for_each(|key| drop(self.hosts.remove(key)));
+        keys.backends
+            .iter()
+            .for_each(|key| drop(self.backends.remove(key)));
+        (self.listeners, self.streams) = (new.listeners, new.streams);
+        self.hosts.extend(new.hosts);
+        self.backends.extend(new.backends);
+        old
+    }
 }
 
 /// A TCP or UDP port of the node. Its text is `80` or `53/udp`.

@@ -28,7 +28,6 @@ use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 use addresses::GatewayAddresses;
 use events::ProblemEventReporter;
-use gateway_services::GatewayServices;
 use gateway_status::GatewayStatusWriter;
 use ingress_status::ServedIngresses;
 
@@ -95,12 +94,7 @@ impl GatewayControllers {
             let observer = LeaderObserver {
                 served_ingresses: served_ingresses.clone(),
                 events: ProblemEventReporter::new(recorder.clone()),
-                status: GatewayStatusWriter {
-                    client: client.clone(),
-                    addresses: addresses.clone(),
-                    services: GatewayServices::new(client.clone()),
-                    clock: clock.clone(),
-                },
+                status: GatewayStatusWriter::new(client.clone(), addresses.clone(), clock.clone()),
             };
             updater.run(observer)
         });
@@ -149,17 +143,10 @@ struct LeaderObserver {
 #[async_trait]
 impl PlanObserver for LeaderObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        // Endpoints change often, and neither events nor status depend on them.
-        if update
-            .changes
-            .iter()
-            .all(|c| matches!(c, GatewayObjectChange::Endpoints(_)))
-        {
-            return;
-        }
-        self.served_ingresses.update(update.plan);
-        self.events.report(update.plan, update.objects);
-        self.status.write(update.plan, update.objects).await;
+        self.served_ingresses
+            .update(update.plan, &update.touched.ingresses);
+        self.events.report(&update);
+        self.status.write(&update).await;
     }
 }
 

@@ -11,9 +11,9 @@ use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, ObjectRef};
 
 use crate::certificates;
-use crate::config::{GatewayConfig, SocketPort};
+use crate::config::{ConfigUpdate, GatewayConfig, SocketPort};
 use crate::observations::{IngressProblems, ObservedProblem};
-use crate::plan::{GatewayObjectChange, PlanOptions};
+use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 /// The addresses in the status of Ingresses are derived from this annotation.
@@ -34,9 +34,9 @@ pub struct GatewayOptions {
 #[async_trait]
 pub trait ConfigReceiver: Send + Sync + 'static {
     /// Serves this configuration from now on. Returns the ports that cannot be bound.
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort>;
+    async fn apply(&self, update: ConfigUpdate) -> BTreeSet<SocketPort>;
 
-    /// Takes the problems that the Ingresses have now.
+    /// Takes the problems that some Ingresses have now, which may be none.
     fn set_problems(&self, _problems: IngressProblems) {}
 }
 
@@ -112,18 +112,26 @@ struct NodeObserver {
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        // Endpoints change most often, and cause no problem of an Ingress.
-        let is_endpoints = |change| matches!(change, &GatewayObjectChange::Endpoints(_));
-        if !update.changes.iter().all(is_endpoints) {
-            self.proxy.set_problems(ingress_problems(&update));
-        }
+        let problems = update.touched.ingresses.iter().map(|name| {
+            let problems = update.plan.problems(name, update.objects).into_iter();
+            let problems = problems.map(|problem| ObservedProblem {
+                reason: problem.reason.to_owned(),
+                message: problem.message,
+            });
+            (format!("Ingress {name}"), problems.collect())
+        });
+        self.proxy.set_problems(problems.collect());
         if !update.may_change_proxy_config && self.is_applied && self.unbound_ports.is_empty() {
             return;
         }
         let started = tokio::time::Instant::now();
         let config = update.plan.config();
         let ports: Vec<SocketPort> = config.listeners.keys().copied().collect();
-        let unbound_ports = self.proxy.apply(config.clone()).await;
+        let keys = Some(update.touched.config).filter(|_| self.is_applied);
+        let part = keys
+            .as_ref()
+            .map_or_else(|| config.clone(), |keys| config.part(keys));
+        let unbound_ports = self.proxy.apply(ConfigUpdate { config: part, keys }).await;
         tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the gateway configuration is applied");
         for port in unbound_ports.difference(&self.unbound_ports) {
             self.report_port_in_use(*port);
@@ -141,23 +149,11 @@ impl PlanObserver for NodeObserver {
     async fn observe_nothing_to_serve(&mut self) {
         // The proxy process and the annotation from before a restart of this process may remain.
         if !self.is_applied {
-            self.proxy.apply(GatewayConfig::default()).await;
+            self.proxy.apply(GatewayConfig::default().into()).await;
             self.ports_annotator.set(None);
             self.is_applied = true;
         }
     }
-}
-
-fn ingress_problems(update: &PlanUpdate<'_>) -> IngressProblems {
-    let mut all = IngressProblems::new();
-    for name in update.plan.ingresses() {
-        for problem in update.plan.problems(name, update.objects) {
-            let (reason, message) = (problem.reason.to_owned(), problem.message);
-            let of_ingress = all.entry(format!("Ingress {name}")).or_default();
-            of_ingress.push(ObservedProblem { reason, message });
-        }
-    }
-    all
 }
 
 impl NodeObserver {
@@ -190,7 +186,9 @@ mod tests {
 
     #[async_trait]
     impl ConfigReceiver for FakeProxy {
-        async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
+        async fn apply(&self, update: ConfigUpdate) -> BTreeSet<SocketPort> {
+            let mut config = self.0.borrow().clone().unwrap_or_default();
+            config.replace(update);
             let unbound_ports = config
                 .listeners
                 .keys()

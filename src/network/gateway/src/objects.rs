@@ -38,8 +38,12 @@ pub trait GatewayObjects {
     fn route(&self, kind: RouteKind, name: &ObjectName) -> Option<Arc<RouteView>>;
     /// The ReferenceGrants of a namespace.
     fn reference_grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
-    /// The BackendTLSPolicies of a namespace; all of them for an empty name.
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>>;
+    /// All BackendTLSPolicies.
+    fn all_tls_policies(&self) -> Vec<Arc<BackendTlsPolicyView>>;
+    /// A BackendTLSPolicy.
+    fn tls_policy(&self, name: &ObjectName) -> Option<Arc<BackendTlsPolicyView>>;
+    /// The BackendTLSPolicies with a target of this name.
+    fn tls_policies(&self, target: &ObjectName) -> Vec<Arc<BackendTlsPolicyView>>;
     /// A ConfigMap that a Gateway or a BackendTLSPolicy refers to.
     fn config_map(&self, name: &ObjectName) -> ReferencedObjectState;
     /// A Namespace.

@@ -29,7 +29,7 @@ pub struct ObservedProblem {
     pub message: String,
 }
 
-/// The problems of all Ingresses, by the result of [`Observations::source_in`].
+/// The problems of Ingresses, by the result of [`Observations::source_in`].
 pub type IngressProblems = BTreeMap<String, Vec<ObservedProblem>>;
 
 /// A response to a request that has matched a route.

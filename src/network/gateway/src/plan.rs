@@ -3,11 +3,15 @@
 
 #[cfg(test)]
 mod bad_input_tests;
+mod dependents;
 // Test helpers: API objects in memory, and a simulation of how the proxy routes a request.
 #[cfg(test)]
 pub(crate) mod fake;
 #[cfg(test)]
 mod gateway_tests;
+mod gateways;
+#[cfg(test)]
+mod incremental_tests;
 #[cfg(test)]
 mod listener_tests;
 #[cfg(test)]
@@ -29,18 +33,19 @@ use kontiki_base::budget::NamespaceBudgets;
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
 use crate::config::{
-    GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort, TlsCertificate,
+    ConfigKeys, GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort,
+    TlsCertificate,
 };
-use crate::gateway_api::listeners::Listeners;
+use crate::gateway_api::backend_tls;
+use crate::gateway_api::listeners::ParentId;
 use crate::gateway_api::state::{GatewayState, RouteId, covering_wildcards};
-use crate::gateway_api::{backend_tls, routes};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressPlan};
 use crate::objects::GatewayObjects;
 use crate::ownership::NOT_OWNER_REASON;
 use crate::problem::Problem;
-use crate::views::gateway_api::{RouteKind, RouteView};
 use crate::views::{EndpointSliceView, ObjectName, ReferencedObjectState};
+use dependents::Dependents;
 
 /// A changed object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,12 +60,18 @@ pub enum GatewayObjectChange {
     Endpoints(ObjectName),
     /// A Secret.
     Secret(ObjectName),
-    /// A GatewayClass, a Gateway, a Gateway's Service, a ListenerSet or a ReferenceGrant.
-    GatewaysOrGrants,
+    /// A GatewayClass. All objects of the Gateway API are read again.
+    GatewayClasses,
+    /// A Gateway, its Service, or a ListenerSet.
+    Parent(ParentId),
+    /// Only the status of a Gateway or a ListenerSet.
+    ParentStatus(ParentId),
+    /// A ReferenceGrant in this namespace.
+    Grants(String),
     /// A Namespace or its labels.
-    Namespaces,
+    Namespace(String),
     /// A BackendTLSPolicy.
-    TlsPolicies,
+    TlsPolicy(ObjectName),
     /// A ConfigMap with CA certificates.
     ConfigMap(ObjectName),
     /// A route of the Gateway API.
@@ -69,6 +80,18 @@ pub enum GatewayObjectChange {
     Nodes,
     /// Time has passed: certificates may have expired.
     TimeElapsed,
+}
+
+/// The objects whose status or problems updates may have changed, and the parts of the
+/// configuration that they have set or removed.
+#[derive(Debug, Default)]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
+pub struct Touched {
+    pub ingresses: BTreeSet<ObjectName>,
+    pub routes: BTreeSet<RouteId>,
+    pub parents: BTreeSet<ParentId>,
+    pub tls_policies: BTreeSet<ObjectName>,
+    pub config: ConfigKeys,
 }
 
 /// Ports and certificate of Ingresses.
@@ -102,8 +125,12 @@ pub struct GatewayPlan {
     gateway_api_state: GatewayState,
     /// The Ingresses that contribute to each hostname.
     ingresses_by_host: BTreeMap<String, BTreeSet<ObjectName>>,
-    /// The ConfigMaps of BackendTLSPolicies.
-    policy_config_maps: BTreeSet<ObjectName>,
+    ingress_dependents: Dependents<ObjectName>,
+    route_dependents: Dependents<RouteId>,
+    policy_dependents: Dependents<ObjectName>,
+    /// See [`GatewayPlan::take_references`].
+    references: BTreeSet<GatewayObjectChange>,
+    touched: Touched,
     /// How many objects use each backend.
     backend_ref_counts: BTreeMap<BackendRef, usize>,
     /// The Services that have gained or lost a backend in the current update.
@@ -124,7 +151,11 @@ impl GatewayPlan {
             ingresses: BTreeMap::new(),
             gateway_api_state: GatewayState::default(),
             ingresses_by_host: BTreeMap::new(),
-            policy_config_maps: BTreeSet::new(),
+            ingress_dependents: Dependents::default(),
+            route_dependents: Dependents::default(),
+            policy_dependents: Dependents::default(),
+            references: BTreeSet::new(),
+            touched: Touched::default(),
             backend_ref_counts: BTreeMap::new(),
             services_with_other_backends: BTreeSet::new(),
             ingress_budgets: NamespaceBudgets::new(BUDGET),
@@ -139,16 +170,26 @@ impl GatewayPlan {
         &self.config
     }
 
-    /// The Secrets that the objects refer to.
-    pub fn secrets(&self) -> BTreeSet<ObjectName> {
-        let all = self.ingresses.values().flat_map(|i| &i.secrets);
-        let listener_secrets = &self.gateway_api_state.listeners().referenced.secrets;
-        all.chain(listener_secrets).cloned().collect()
+    /// The Secrets and ConfigMaps that may have gained or lost their users since the last call, each
+    /// with whether it has any.
+    pub fn take_references(&mut self) -> Vec<(GatewayObjectChange, bool)> {
+        let changed = std::mem::take(&mut self.references).into_iter();
+        let with_use = changed.map(|object| (object.clone(), self.refers_to(&object)));
+        with_use.collect()
     }
 
-    /// The ConfigMaps that the objects refer to.
-    pub fn referenced_config_maps(&self) -> BTreeSet<ObjectName> {
-        &self.policy_config_maps | &self.gateway_api_state.listeners().referenced.config_maps
+    /// Whether any object refers to the Secret or the ConfigMap of this change.
+    pub fn refers_to(&self, object: &GatewayObjectChange) -> bool {
+        let of_listeners = &self.gateway_api_state.listeners().referenced;
+        let mut users = self.ingress_dependents.of(object);
+        users.next().is_some()
+            || self.policy_dependents.of(object).next().is_some()
+            || of_listeners.contains(object)
+    }
+
+    /// What the updates have affected since the last call.
+    pub fn take_touched(&mut self) -> Touched {
+        std::mem::take(&mut self.touched)
     }
 
     /// Whether there is nothing to serve.
@@ -161,9 +202,9 @@ impl GatewayPlan {
         &self.gateway_api_state
     }
 
-    /// The Ingresses of the served classes.
-    pub fn ingresses(&self) -> impl Iterator<Item = &ObjectName> {
-        self.ingresses.keys()
+    /// Whether this is an Ingress of a served class.
+    pub fn has_ingress(&self, name: &ObjectName) -> bool {
+        self.ingresses.contains_key(name)
     }
 
     /// Whether an Ingress serves any hostname. One that is too large does not, nor one whose
@@ -251,16 +292,13 @@ impl GatewayPlan {
         self.rebuild_hosts(&hosts);
         let mut is_changed = !hosts.is_empty();
         let mut services = std::mem::take(&mut self.services_with_other_backends);
+        is_changed |= !services.is_empty();
+        services.extend(self.update_tls_policies(changes, objects));
         for change in changes {
-            match change {
-                GatewayObjectChange::Service(name) | GatewayObjectChange::Endpoints(name) => {
-                    services.insert(name.clone());
-                }
-                GatewayObjectChange::TlsPolicies | GatewayObjectChange::ConfigMap(_) => {
-                    self.policy_config_maps = backend_tls::config_maps(&objects.tls_policies(""));
-                    services.extend(self.backend_ref_counts.keys().map(|b| b.service.clone()));
-                }
-                _ => {}
+            if let GatewayObjectChange::Service(name) | GatewayObjectChange::Endpoints(name) =
+                change
+            {
+                services.insert(name.clone());
             }
         }
         for service in &services {
@@ -276,7 +314,6 @@ impl GatewayPlan {
         objects: &dyn GatewayObjects,
     ) -> BTreeSet<ObjectName> {
         let mut out = BTreeSet::new();
-        let mut services = BTreeSet::new();
         for change in changes {
             match change {
                 GatewayObjectChange::IngressClasses => {
@@ -290,110 +327,15 @@ impl GatewayPlan {
                 GatewayObjectChange::Ingress(name) => {
                     out.insert(name.clone());
                 }
-                GatewayObjectChange::Secret(secret) => {
-                    let using = self.ingresses.iter();
-                    let using = using.filter(|(_, i)| i.secrets.contains(secret));
-                    out.extend(using.map(|(name, _)| name.clone()));
-                }
                 GatewayObjectChange::TimeElapsed => {
                     let using = self.ingresses.iter();
                     let using = using.filter(|(_, i)| !i.secrets.is_empty());
                     out.extend(using.map(|(name, _)| name.clone()));
                 }
-                GatewayObjectChange::Service(name) => {
-                    services.insert(name);
-                }
-                _ => {}
+                _ => out.extend(self.ingress_dependents.of(change)),
             }
-        }
-        // The annotations of a Service can restrict access.
-        if !services.is_empty() {
-            let uses = |i: &IngressPlan| i.backends.iter().any(|b| services.contains(&b.service));
-            let using = self.ingresses.iter().filter(|(_, i)| uses(i));
-            out.extend(using.map(|(name, _)| name.clone()));
         }
         out
-    }
-
-    /// Updates the plan for changed Gateways and routes.
-    fn update_gateways(
-        &mut self,
-        changes: &BTreeSet<GatewayObjectChange>,
-        are_ports_changed: bool,
-        objects: &dyn GatewayObjects,
-        now: Timestamp,
-        hosts: &mut BTreeSet<String>,
-    ) {
-        let listeners = self.gateway_api_state.listeners();
-        let affects_listeners = |change: &GatewayObjectChange| match change {
-            GatewayObjectChange::TimeElapsed => !listeners.referenced.secrets.is_empty(),
-            GatewayObjectChange::Secret(name) => listeners.referenced.secrets.contains(name),
-            GatewayObjectChange::ConfigMap(name) => listeners.referenced.config_maps.contains(name),
-            _ => false,
-        };
-        // ReferenceGrants and Namespaces affect routes even if no listener has changed.
-        let mut are_all_routes_affected = changes.contains(&GatewayObjectChange::GatewaysOrGrants)
-            || (changes.contains(&GatewayObjectChange::Namespaces)
-                && listeners.uses_namespace_selector);
-        if are_ports_changed || are_all_routes_affected || changes.iter().any(affects_listeners) {
-            let listeners = Listeners::validate(objects, &self.ingress_ports(), now);
-            if self.gateway_api_state.set_listeners(listeners, hosts) {
-                are_all_routes_affected = true;
-                // The certificate of a Gateway may have been renewed.
-                let backends = self.backend_ref_counts.keys();
-                let services = backends
-                    .filter(|b| b.tls_client.is_some())
-                    .map(|b| b.service.clone());
-                self.services_with_other_backends.extend(services);
-            }
-        }
-        let mut affected_routes: BTreeSet<RouteId> = BTreeSet::new();
-        for change in changes {
-            match change {
-                GatewayObjectChange::Route(id) => {
-                    affected_routes.insert(id.clone());
-                }
-                GatewayObjectChange::Service(name) => {
-                    affected_routes.extend(self.gateway_api_state.routes_to_service(name));
-                }
-                _ => {}
-            }
-        }
-        if are_all_routes_affected {
-            affected_routes.extend(self.gateway_api_state.routes().keys().cloned());
-            for kind in RouteKind::ALL {
-                let all = objects.routes(kind);
-                affected_routes.extend(all.iter().map(|r| (kind, ObjectName::of(&r.metadata))));
-            }
-        }
-        let size = |kind, route: &RouteView, state: &GatewayState| {
-            routes::size(kind, route, state.listeners(), objects)
-        };
-        for id in &affected_routes {
-            let route = objects.route(id.0, &id.1);
-            let charged = route.as_ref().and_then(|r| {
-                Some((
-                    created_at(&r.metadata),
-                    size(id.0, r, &self.gateway_api_state)?,
-                ))
-            });
-            self.route_budgets.set(&id.1.namespace, id, charged);
-        }
-        affected_routes.extend(self.route_budgets.allocate());
-        for id in affected_routes {
-            let state = &self.gateway_api_state;
-            let new = objects.route(id.0, &id.1).map(|route| {
-                let size = size(id.0, &route, state).unwrap_or(0);
-                let fits = self.route_budgets.check(&id.1.namespace, &id, size);
-                let problem = fits.err().map(Problem::from);
-                routes::attach(id.0, &route, state.listeners(), objects, problem)
-            });
-            let Some([old, new]) = self.gateway_api_state.set_route(&id, new, hosts) else {
-                continue;
-            };
-            new.iter().for_each(|backend| self.add_backend(backend));
-            old.iter().for_each(|backend| self.release_backend(backend));
-        }
     }
 
     /// Adds the hostnames that a changed wildcard matches, because they inherit its routes.
@@ -442,11 +384,25 @@ impl GatewayPlan {
             }
             plan
         });
+        self.touched.ingresses.insert(name.clone());
         let old = self.ingresses.remove(name);
         if old == new {
             self.ingresses.extend(new.map(|plan| (name.clone(), plan)));
             return;
         }
+        // The annotations of a Service can restrict access.
+        let causes = new.iter().flat_map(|plan| {
+            let services = plan.backends.iter().map(|b| b.service.clone());
+            let secrets = plan
+                .secrets
+                .iter()
+                .cloned()
+                .map(GatewayObjectChange::Secret);
+            secrets.chain(services.map(GatewayObjectChange::Service))
+        });
+        let mut causes = self.ingress_dependents.set(name, causes.collect());
+        causes.retain(|cause| matches!(cause, GatewayObjectChange::Secret(_)));
+        self.references.extend(causes);
         for backend in new.iter().flat_map(|plan| &plan.backends) {
             self.add_backend(backend);
         }
@@ -488,6 +444,7 @@ impl GatewayPlan {
         if *users == 0 {
             self.backend_ref_counts.remove(backend);
             self.config.backends.remove(&backend.name());
+            self.touched.config.backends.insert(backend.name());
             self.services_with_other_backends
                 .insert(backend.service.clone());
         }
@@ -516,7 +473,10 @@ impl GatewayPlan {
         };
         let name = backend.name();
         let is_changed = self.config.backends.get(&name) != Some(&new);
-        self.config.backends.insert(name, new);
+        if is_changed {
+            self.touched.config.backends.insert(name.clone());
+            self.config.backends.insert(name, new);
+        }
         is_changed
     }
 

@@ -18,12 +18,14 @@ use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{ChangeTracker, Informer, InformerEvent, Selection, View};
 
 use crate::gateway_api;
+use crate::gateway_api::gateways::gateway_of;
+use crate::gateway_api::listeners::ParentKind;
 use crate::ingress::class::ServedClasses;
 use crate::node;
 use crate::views::service_of;
 
 use crate::objects::GatewayObjects;
-use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions};
+use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions, Touched};
 use crate::referenced_objects::ReferencedObjects;
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
@@ -39,6 +41,9 @@ use crate::views::{
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long startup waits for the Gateway API resources, whose CRDs may be missing.
 const CRD_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The index of BackendTLSPolicies by the namespace and name of their targets.
+const TARGET_INDEX: &str = "target";
 
 /// The resource `ingresses`.
 pub(crate) fn ingresses() -> &'static Resource {
@@ -57,6 +62,7 @@ pub(crate) struct PlanUpdate<'a> {
     pub(crate) plan: &'a GatewayPlan,
     pub(crate) objects: &'a CachedObjects,
     pub(crate) changes: &'a BTreeSet<GatewayObjectChange>,
+    pub(crate) touched: Touched,
     /// Whether the proxy configuration may have changed.
     pub(crate) may_change_proxy_config: bool,
 }
@@ -123,6 +129,14 @@ pub(crate) struct CachedObjects {
 }
 
 impl CachedObjects {
+    pub(crate) fn gateway(&self, name: &ObjectName) -> Option<Arc<GatewayView>> {
+        self.roots.gateways.get(&name.namespace, &name.name)
+    }
+
+    pub(crate) fn listener_set(&self, name: &ObjectName) -> Option<Arc<ListenerSetView>> {
+        self.listener_sets.get(&name.namespace, &name.name)
+    }
+
     /// Whether the ListenerSets have been listed. The plan does not wait for that for long.
     pub(crate) fn has_synced_listener_sets(&self) -> bool {
         self.listener_sets.has_synced()
@@ -154,11 +168,16 @@ impl GatewayObjects for CachedObjects {
         self.grants.in_namespace(namespace)
     }
 
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>> {
-        if namespace.is_empty() {
-            return self.tls_policies.list();
-        }
-        self.tls_policies.in_namespace(namespace)
+    fn all_tls_policies(&self) -> Vec<Arc<BackendTlsPolicyView>> {
+        self.tls_policies.list()
+    }
+
+    fn tls_policy(&self, name: &ObjectName) -> Option<Arc<BackendTlsPolicyView>> {
+        self.tls_policies.get(&name.namespace, &name.name)
+    }
+
+    fn tls_policies(&self, target: &ObjectName) -> Vec<Arc<BackendTlsPolicyView>> {
+        (self.tls_policies).by_index(TARGET_INDEX, &target.to_string())
     }
 
     fn config_map(&self, name: &ObjectName) -> ReferencedObjectState {
@@ -212,12 +231,32 @@ fn is_unchanged<V>(event: &InformerEvent<V>, is_same: impl Fn(&V, &V) -> bool) -
     matches!(event, InformerEvent::Updated { old, new } if is_same(old, new))
 }
 
-/// The change of a Service that gives a Gateway its address, or of one of its EndpointSlices.
-fn of_gateway_service<V: View>(event: &InformerEvent<V>) -> Option<GatewayObjectChange> {
-    let has_label = |object: &V| object.metadata().labels.contains_key(GATEWAY_SERVICE_LABEL);
-    let is_own = has_label(event.object())
-        || event.changes(has_label) && matches!(event, InformerEvent::Updated { .. });
-    is_own.then_some(GatewayObjectChange::GatewaysOrGrants)
+/// The change of a Gateway or a ListenerSet. The leader compares even a status with its own.
+fn of_parent<V: View, S: PartialEq>(
+    kind: ParentKind,
+    spec: fn(&V) -> &S,
+) -> impl Fn(&InformerEvent<V>) -> Option<GatewayObjectChange> {
+    move |event| {
+        let id = (kind, ObjectName::of(event.object().metadata()));
+        let is_same = is_unchanged(event, |old, new| {
+            let (before, now) = (old.metadata(), new.metadata());
+            (spec(old), &before.uid, &before.annotations) == (spec(new), &now.uid, &now.annotations)
+        });
+        Some(match is_same {
+            true => GatewayObjectChange::ParentStatus(id),
+            false => GatewayObjectChange::Parent(id),
+        })
+    }
+}
+
+/// The change of the Gateway to which a Service gives its address.
+fn of_gateway_service(service: &ServiceView) -> Option<GatewayObjectChange> {
+    service.metadata.labels.get(GATEWAY_SERVICE_LABEL)?;
+    let gateway = gateway_of(service).map(|name| (ParentKind::Gateway, name));
+    Some(gateway.map_or(
+        GatewayObjectChange::GatewayClasses,
+        GatewayObjectChange::Parent,
+    ))
 }
 
 /// Waits briefly for a resource whose CRD may be missing. The informer picks up its objects
@@ -271,13 +310,13 @@ impl PlanUpdater {
         let roots = RootInformers {
             node: self.watch_local_node().await,
             gateway_classes: self.watch(gateway_api::gateway_classes(), factory, |_| {
-                Some(GatewayObjectChange::GatewaysOrGrants)
+                Some(GatewayObjectChange::GatewayClasses)
             }),
-            // Status-only changes count too, because the leader compares the status with the one
-            // that it computes.
-            gateways: self.watch(gateway_api::gateways(), factory, |_| {
-                Some(GatewayObjectChange::GatewaysOrGrants)
-            }),
+            gateways: self.watch(
+                gateway_api::gateways(),
+                factory,
+                of_parent(ParentKind::Gateway, |g: &GatewayView| &g.spec),
+            ),
             classes: self.watch(ingress_class_resource(), factory, |_| {
                 Some(GatewayObjectChange::IngressClasses)
             }),
@@ -330,7 +369,7 @@ impl PlanUpdater {
             .own_node(self.node_name.as_ref()?, &self.tasks);
         for change in [
             GatewayObjectChange::IngressClasses,
-            GatewayObjectChange::GatewaysOrGrants,
+            GatewayObjectChange::GatewayClasses,
         ] {
             self.track_changes(&node, move |e| {
                 e.changes(node::roles).then(|| change.clone())
@@ -351,9 +390,12 @@ impl PlanUpdater {
             let name = ObjectName::of(&e.object().metadata);
             (!is_same).then_some(GatewayObjectChange::Service(name))
         });
-        self.track_changes(&services, of_gateway_service);
+        self.track_changes(&services, |e| of_gateway_service(e.object()));
+        self.track_changes(&services, |e| match e {
+            InformerEvent::Updated { old, .. } => of_gateway_service(old),
+            _ => None,
+        });
         let slices = self.informers.endpoint_slices(Selection::default(), tasks);
-        self.track_changes(&slices, of_gateway_service);
         self.track_changes(&slices, |e| {
             let is_same = is_unchanged(e, |old, new| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
@@ -373,21 +415,29 @@ impl PlanUpdater {
         let namespaces = self.informers.namespaces(tasks);
         self.track_changes(&namespaces, |e| {
             let is_same = is_unchanged(e, |old, new| old.metadata.labels == new.metadata.labels);
-            (!is_same).then_some(GatewayObjectChange::Namespaces)
+            (!is_same).then(|| GatewayObjectChange::Namespace(e.object().metadata.name.clone()))
         });
 
         // These informers end when there is nothing to serve.
         let factory = &SharedInformerFactory::new(self.informers.api().clone(), tasks.clone());
         let grants =
-            self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), factory, |_| {
-                Some(GatewayObjectChange::GatewaysOrGrants)
+            self.watch::<ReferenceGrantView>(gateway_api::reference_grants(), factory, |e| {
+                Some(GatewayObjectChange::Grants(
+                    e.object().metadata.namespace.clone(),
+                ))
             });
-        let listener_sets = self.watch(gateway_api::listener_sets(), factory, |_| {
-            Some(GatewayObjectChange::GatewaysOrGrants)
-        });
+        let of_set = of_parent(ParentKind::ListenerSet, |s: &ListenerSetView| &s.spec);
+        let listener_sets = self.watch(gateway_api::listener_sets(), factory, of_set);
         let resource = gateway_api::backend_tls_policies();
-        let tls_policies = self.watch::<BackendTlsPolicyView>(resource, factory, |_| {
-            Some(GatewayObjectChange::TlsPolicies)
+        let tls_policies = self.watch::<BackendTlsPolicyView>(resource, factory, |e| {
+            Some(GatewayObjectChange::TlsPolicy(ObjectName::of(
+                &e.object().metadata,
+            )))
+        });
+        tls_policies.add_indexer(TARGET_INDEX, |policy| {
+            let targets = policy.spec.target_refs.iter();
+            let names = targets.map(|t| ObjectName::new(&policy.metadata.namespace, &t.name));
+            names.map(|name| name.to_string()).collect()
         });
         let routes = RouteKind::ALL.map(|kind| {
             let informer =
@@ -440,22 +490,28 @@ impl PlanUpdater {
         // built from.
         let mut pending: BTreeSet<GatewayObjectChange> = [
             GatewayObjectChange::IngressClasses,
-            GatewayObjectChange::GatewaysOrGrants,
-            GatewayObjectChange::TlsPolicies,
+            GatewayObjectChange::GatewayClasses,
         ]
         .into();
         let mut checked_at = tokio::time::Instant::now();
         loop {
             pending.extend(changes.take().0);
             let mut is_changed = plan.update(&pending, &objects, self.clock.now());
-            let (secrets, config_maps) = (&mut objects.secrets, &mut objects.config_maps);
-            let mut newly_read = secrets.set_tracked_and_read_new(&plan.secrets()).await;
-            let names = plan.referenced_config_maps();
-            newly_read.extend(config_maps.set_tracked_and_read_new(&names).await);
+            let (mut secrets, mut config_maps) = (Vec::new(), Vec::new());
+            for (object, is_used) in plan.take_references() {
+                match object {
+                    GatewayObjectChange::Secret(name) => secrets.push((name, is_used)),
+                    GatewayObjectChange::ConfigMap(name) => config_maps.push((name, is_used)),
+                    _ => {}
+                }
+            }
+            let mut newly_read = objects.secrets.track_and_read_new(secrets).await;
+            newly_read.extend(objects.config_maps.track_and_read_new(config_maps).await);
             if !newly_read.is_empty() {
                 is_changed |= plan.update(&newly_read, &objects, self.clock.now());
             }
             let update = PlanUpdate {
+                touched: plan.take_touched(),
                 plan: &plan,
                 objects: &objects,
                 changes: &pending,

@@ -63,19 +63,22 @@ impl ReferencedObjects {
         }
     }
 
-    /// Tracks exactly these objects. Reads the newly added objects, and returns their changes.
-    pub(crate) async fn set_tracked_and_read_new(
+    /// Tracks each object if it is used. Reads the newly added objects, and returns their changes.
+    pub(crate) async fn track_and_read_new(
         &mut self,
-        names: &BTreeSet<ObjectName>,
+        objects: Vec<(ObjectName, bool)>,
     ) -> BTreeSet<GatewayObjectChange> {
-        for (_, (_, tasks)) in self.watched.extract_if(.., |name, _| !names.contains(name)) {
-            tasks.token().cancel();
+        let mut new = Vec::new();
+        for (name, is_used) in objects {
+            if !is_used {
+                self.polled.remove(&name);
+                if let Some((_, tasks)) = self.watched.remove(&name) {
+                    tasks.token().cancel();
+                }
+            } else if !self.watched.contains_key(&name) && !self.polled.contains_key(&name) {
+                new.push(name);
+            }
         }
-        self.polled.retain(|name, _| names.contains(name));
-        let is_new = |name: &&ObjectName| {
-            !self.watched.contains_key(*name) && !self.polled.contains_key(*name)
-        };
-        let new: BTreeSet<ObjectName> = names.iter().filter(is_new).cloned().collect();
         for name in &new {
             if self.watched.len() < WATCHES_MAX {
                 self.watch(name);

@@ -24,7 +24,7 @@ use kontiki_host::pid_file::Predecessor;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::config::{GatewayConfig, ProxyListener, SocketPort};
+use crate::config::{ConfigUpdate, GatewayConfig, ProxyListener, SocketPort};
 use crate::gateway::ConfigReceiver;
 use crate::observations::Observations;
 use crate::proxy::TrustedProxies;
@@ -105,7 +105,7 @@ pub struct GatewayProxy {
 
 #[derive(Debug)]
 enum SupervisorRequest {
-    Apply(GatewayConfig, oneshot::Sender<BTreeSet<SocketPort>>),
+    Apply(ConfigUpdate, oneshot::Sender<BTreeSet<SocketPort>>),
     Observe(String, oneshot::Sender<Observations>),
 }
 
@@ -129,12 +129,12 @@ impl GatewayProxy {
 
     /// Applies a configuration, and returns once it is active. Returns the ports that cannot be
     /// bound because another program uses them; each call retries them.
-    pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
+    pub async fn apply(&self, config: impl Into<ConfigUpdate>) -> BTreeSet<SocketPort> {
         let (reply, unbound_ports) = oneshot::channel();
         // Sending and receiving fail only when the tasks have stopped.
         let _ = self
             .requests
-            .send(SupervisorRequest::Apply(config, reply))
+            .send(SupervisorRequest::Apply(config.into(), reply))
             .await;
         unbound_ports.await.unwrap_or_default()
     }
@@ -160,8 +160,8 @@ impl GatewayProxy {
 
 #[async_trait]
 impl ConfigReceiver for GatewayProxy {
-    async fn apply(&self, config: GatewayConfig) -> BTreeSet<SocketPort> {
-        GatewayProxy::apply(self, config).await
+    async fn apply(&self, update: ConfigUpdate) -> BTreeSet<SocketPort> {
+        GatewayProxy::apply(self, update).await
     }
 }
 
@@ -250,20 +250,21 @@ impl Supervisor {
     }
 
     /// Changes the configuration. Returns the ports that cannot be bound.
-    fn apply(&mut self, config: GatewayConfig) -> BTreeSet<SocketPort> {
+    fn apply(&mut self, update: ConfigUpdate) -> BTreeSet<SocketPort> {
         let ListenerChanges {
             closed,
             opened,
             unbound_ports,
-        } = self.change_listeners(&config.listeners);
-        let old = std::mem::replace(&mut self.config, config);
+        } = self.change_listeners(&update.config.listeners);
+        let new = update.config.clone();
+        let old = self.config.replace(update);
         if self.sockets.is_empty() {
             if let Some(process) = self.process.take() {
                 process.terminate();
             }
             self.restart_at = None;
         } else if let Some(process) = &mut self.process {
-            let changes = difference(&old, &self.config);
+            let changes = difference(&old, &new);
             let sent = kontiki_base::run_cpu_bound(|| {
                 process.send_and_commit(changes, &[])?;
                 process.send_and_commit(closed, &opened)

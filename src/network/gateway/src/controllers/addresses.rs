@@ -14,6 +14,9 @@ use kontiki_reconcile::{Informer, Selection};
 
 use crate::node::{NodeGatewayAddress, addresses_with_served_ports, roles, serves};
 
+/// The index with the Services that have granted ports, all under the empty value.
+const GRANTED_INDEX: &str = "gateway-granted-ports";
+
 /// The addresses and granted ports whose packets the service proxy gives to a Service.
 fn granted(service: &ServiceView) -> BTreeSet<(IpAddr, u16)> {
     let mut ports = reserved_ports::in_annotation(&service.metadata, GRANTED_PORTS_ANNOTATION);
@@ -51,9 +54,13 @@ impl GatewayAddresses {
     }
 
     pub(super) fn watch(informers: &SharedInformerFactory, tasks: &Tasks) -> GatewayAddresses {
+        let services = informers.services(tasks);
+        services.add_indexer(GRANTED_INDEX, |service| {
+            Vec::from_iter((!granted(service).is_empty()).then(String::new))
+        });
         GatewayAddresses {
             nodes: informers.get(known::nodes(), Selection::default(), tasks.token()),
-            services: informers.services(tasks),
+            services,
         }
     }
 
@@ -65,7 +72,7 @@ impl GatewayAddresses {
     pub(super) fn of_class(&self, class: &ObjectMeta) -> Vec<NodeGatewayAddress> {
         let taken: BTreeSet<_> = self
             .services
-            .list()
+            .by_index(GRANTED_INDEX, "")
             .iter()
             .flat_map(|s| granted(s))
             .collect();
@@ -103,7 +110,7 @@ impl GatewayAddresses {
             .iter()
             .flat_map(|node| addresses_with_served_ports(node));
         let ips: BTreeSet<IpAddr> = addresses.map(|address| address.ip).collect();
-        self.services.list().iter().find_map(|service| {
+        self.services.by_index(GRANTED_INDEX, "").iter().find_map(|service| {
             let mut granted = granted(service).into_iter();
             let (_, port) = granted.find(|(ip, port)| ips.contains(ip) && ports.contains(port))?;
             Some(format!(

@@ -11,7 +11,7 @@ use crate::gateway_api::listeners::{ParentId, ParentKind};
 use crate::gateway_api::{gateways, listener_sets, route_resource};
 use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;
-use crate::plan_updater::{CachedObjects, ingresses};
+use crate::plan_updater::{PlanUpdate, ingresses};
 use crate::problem::Problem;
 use crate::views::ObjectName;
 
@@ -31,59 +31,73 @@ impl ProblemEventReporter {
     }
 
     /// Writes events about the problems that are new.
-    pub(super) fn report(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
-        let mut current = BTreeMap::new();
-        let mut report =
-            |resource: &'static Resource, metadata: &ObjectMeta, problems: Vec<Problem>| {
-                let key = (resource.plural, ObjectName::of(metadata));
-                let reported = self.reported.get(&key).map_or_default(Vec::as_slice);
-                for problem in problems.iter().filter(|p| !reported.contains(p)) {
-                    let object_ref = ObjectRef::new(resource, metadata);
-                    self.recorder
-                        .warning(object_ref, problem.reason, problem.message.clone());
-                }
-                current.insert(key, problems);
-            };
-        for name in plan.ingresses() {
-            let problems = plan.problems(name, objects);
-            if let Some(ingress) = objects.ingress(name).filter(|_| !problems.is_empty()) {
-                report(ingresses(), &ingress.metadata, problems);
+    pub(super) fn report(&mut self, update: &PlanUpdate<'_>) {
+        let (plan, objects) = (update.plan, update.objects);
+        for name in &update.touched.ingresses {
+            let (ingress, problems) = (objects.ingress(name), plan.problems(name, objects));
+            let metadata = ingress.as_ref().map(|ingress| &ingress.metadata);
+            self.set((ingresses(), name), metadata, problems);
+        }
+        for id in &update.touched.routes {
+            let route = objects.route(id.0, &id.1);
+            let metadata = route.as_ref().map(|route| &route.metadata);
+            self.set(
+                (route_resource(id.0), &id.1),
+                metadata,
+                plan.route_problems(id),
+            );
+        }
+        for parent in &update.touched.parents {
+            let (name, problems) = (&parent.1, listener_problems(plan, parent));
+            if parent.0 == ParentKind::Gateway {
+                let gateway = objects.gateway(name);
+                self.set(
+                    (gateways(), name),
+                    gateway.as_ref().map(|g| &g.metadata),
+                    problems,
+                );
+            } else {
+                let set = objects.listener_set(name);
+                self.set(
+                    (listener_sets(), name),
+                    set.as_ref().map(|s| &s.metadata),
+                    problems,
+                );
             }
         }
-        for id in plan.gateway_api_state().routes().keys() {
-            let problems = plan.route_problems(id);
-            if let Some(route) = objects.route(id.0, &id.1).filter(|_| !problems.is_empty()) {
-                report(route_resource(id.0), &route.metadata, problems);
-            }
-        }
-        let mut of_listeners = listener_problems(plan);
-        let mut report_listeners = |kind, resource, metadata: &ObjectMeta| {
-            if let Some(problems) = of_listeners.remove(&(kind, ObjectName::of(metadata))) {
-                report(resource, metadata, problems);
-            }
+    }
+
+    /// `metadata` is `None` if the object is gone.
+    fn set(
+        &mut self,
+        (resource, name): (&'static Resource, &ObjectName),
+        metadata: Option<&ObjectMeta>,
+        problems: Vec<Problem>,
+    ) {
+        let key = (resource.plural, name.clone());
+        let reported = self.reported.remove(&key).unwrap_or_default();
+        let Some(metadata) = metadata.filter(|_| !problems.is_empty()) else {
+            return;
         };
-        for gateway in objects.gateways() {
-            report_listeners(ParentKind::Gateway, gateways(), &gateway.metadata);
+        for problem in problems.iter().filter(|p| !reported.contains(p)) {
+            let about = ObjectRef::new(resource, metadata);
+            (self.recorder).warning(about, problem.reason, problem.message.clone());
         }
-        for set in objects.listener_sets() {
-            report_listeners(ParentKind::ListenerSet, listener_sets(), &set.metadata);
-        }
-        self.reported = current;
+        self.reported.insert(key, problems);
     }
 }
 
 /// The conflicts and unusable certificates of listeners, which can arise long after their creation.
-fn listener_problems(plan: &GatewayPlan) -> BTreeMap<ParentId, Vec<Problem>> {
-    let mut problems: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for listener in &plan.gateway_api_state().listeners().all {
+fn listener_problems(plan: &GatewayPlan, parent: &ParentId) -> Vec<Problem> {
+    let (mut problems, all) = (Vec::new(), &plan.gateway_api_state().listeners().all);
+    for listener in all.iter().filter(|listener| listener.parent == *parent) {
         let (reason, condition) = match (listener.conflict(), &listener.unresolved_ref) {
             (Some(conflict), _) => (conflict.reason, conflict),
             (None, Some(c)) if c.reason.ends_with("CertificateRef") => ("InvalidCertificate", c),
             _ => continue,
         };
         let message = format!("listener {}: {}", listener.name, condition.message);
-        let of_parent = problems.entry(listener.parent.clone()).or_default();
-        of_parent.push(Problem::new(reason, message));
+        problems.push(Problem::new(reason, message));
     }
     problems
 }

@@ -147,10 +147,9 @@ impl GatewayServices {
         GatewayServices { client, written }
     }
 
-    /// Forgets the Gateways that are gone. The garbage collector deletes their Services.
-    pub(super) fn retain(&mut self, listeners: &Listeners) {
-        self.written
-            .retain(|name, _| listeners.gateways.contains_key(name));
+    /// Forgets a Gateway that is gone. The garbage collector deletes its Service.
+    pub(super) fn forget(&mut self, gateway: &ObjectName) {
+        self.written.remove(gateway);
     }
 
     /// Creates, updates or deletes the Service of a Gateway of any class. `nodes` serve that class.

@@ -19,133 +19,221 @@ use super::addresses::GatewayAddresses;
 use super::gateway_services::GatewayServices;
 use super::patch_status;
 use crate::gateway_api::condition::{Condition, conditions_to_json, replace_own_statuses};
-use crate::gateway_api::gateways::{ServedGateway, own_service};
+use crate::gateway_api::gateways::{ServedGateway, gateway_of, own_service};
 use crate::gateway_api::listeners::{Listener, ParentId, ParentKind};
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways, listener_sets};
+use crate::node::NodeGatewayAddress;
 use crate::objects::GatewayObjects;
-use crate::plan::GatewayPlan;
-use crate::plan_updater::CachedObjects;
+use crate::plan::{GatewayObjectChange as Change, GatewayPlan};
+use crate::plan_updater::{CachedObjects, PlanUpdate};
 use crate::views::ObjectName;
-use crate::views::gateway_api::{BackendTlsPolicyView, ClientValidation, GatewayView, RouteKind};
+use crate::views::gateway_api::{
+    BackendTlsPolicyView, ClientValidation, GatewayClassView, GatewayView,
+};
 use addresses::Reachability;
 
 /// The maximum number of Gateways that the schema allows in the status of a policy.
 const ANCESTORS_MAX: usize = 16;
 
 pub(super) struct GatewayStatusWriter {
-    pub(super) client: Client,
-    pub(super) addresses: GatewayAddresses,
-    pub(super) services: GatewayServices,
-    pub(super) clock: Arc<dyn Clock>,
+    client: Client,
+    addresses: GatewayAddresses,
+    services: GatewayServices,
+    clock: Arc<dyn Clock>,
+    /// The classes by name, each with the nodes that serve it.
+    classes: BTreeMap<String, (Arc<GatewayClassView>, Vec<NodeGatewayAddress>)>,
+    programmed: BTreeSet<ObjectName>,
+    /// The Gateways whose Services could not be written.
+    failed: BTreeSet<ObjectName>,
 }
 
 impl GatewayStatusWriter {
-    /// Writes the Services and the status of the Gateways. Returns those that are programmed.
-    async fn write_gateways(
-        &mut self,
-        plan: &GatewayPlan,
-        objects: &CachedObjects,
-    ) -> BTreeSet<ObjectName> {
-        let listeners = plan.gateway_api_state().listeners();
-        // Without the Nodes, a new leader would take all endpoints from the Services.
-        self.addresses.wait_for_sync().await;
-        self.services.retain(listeners);
-        let classes = objects.gateway_classes();
-        let by_name = classes
-            .iter()
-            .map(|c| (&c.metadata.name, (c, self.addresses.of_class(&c.metadata))));
-        let by_name = BTreeMap::from_iter(by_name);
-        let mut programmed = BTreeSet::new();
-        for gateway in objects.gateways() {
-            let Some((class, nodes)) = by_name.get(&gateway.spec.gateway_class_name) else {
-                continue;
-            };
-            let synced = self
-                .services
-                .sync((&gateway, class), listeners, nodes, objects)
-                .await;
-            let name = ObjectName::of(&gateway.metadata);
-            let Some(served) = listeners.gateways.get(&name) else {
-                continue;
-            };
-            let all = Vec::from_iter(listeners.all.iter().filter(|l| l.gateway == name));
-            let reachability = if served.has_own_address {
-                let service = own_service(&name, objects);
-                Reachability::by_service(&gateway, &all, nodes, service.as_deref(), synced.err())
-            } else {
-                Reachability::by_nodes(&gateway, &all, nodes)
-            };
-            let conditions = gateway_conditions(&gateway, served, &all, reachability.obstacle);
-            if conditions
-                .iter()
-                .any(|c| c.kind == "Programmed" && c.is_true)
-            {
-                programmed.insert(name.clone());
-            }
-            let current = (&gateway.metadata, &gateway.status);
-            let parent = (ParentKind::Gateway, name);
-            let shared = parent_status(&parent, current, &conditions, plan, self.clock.now());
-            let sets = all.iter().filter(|l| l.parent != parent && l.is_valid());
-            let sets = BTreeSet::from_iter(sets.map(|l| &l.parent)).len();
-            let status = model!("Gateway.status", {
-                "conditions": shared.conditions, "listeners": shared.listeners,
-                "attachedListenerSets": sets, "addresses": reachability.addresses,
-            });
-            self.patch_status_if_changed(gateways(), current.0, current.1, status)
-                .await;
+    pub(super) fn new(client: Client, addresses: GatewayAddresses, clock: Arc<dyn Clock>) -> Self {
+        GatewayStatusWriter {
+            services: GatewayServices::new(client.clone()),
+            client,
+            addresses,
+            clock,
+            classes: BTreeMap::new(),
+            programmed: BTreeSet::new(),
+            failed: BTreeSet::new(),
         }
-        programmed
     }
 
-    /// Updates the status of all objects to match `plan`, the translation of the objects that the
-    /// nodes serve. Failed writes are retried after the next change, and once a minute.
-    pub(super) async fn write(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
-        let programmed = self.write_gateways(plan, objects).await;
-        let (listeners, now) = (plan.gateway_api_state().listeners(), self.clock.now());
-        for set in objects.listener_sets() {
-            let parent = (ParentKind::ListenerSet, ObjectName::of(&set.metadata));
-            let Some(served) = listeners.sets.get(&parent.1) else {
-                continue;
-            };
-            let own = Vec::from_iter(listeners.all.iter().filter(|l| l.parent == parent));
-            let accepted = served.rejection.clone().unwrap_or_else(|| accepted(&own));
-            let programmed = if !accepted.is_true {
-                accepted.of_kind("Programmed")
-            } else if programmed.contains(&served.gateway) {
-                Condition::new_true("Programmed", "Programmed")
-            } else {
-                Condition::new_false("Programmed", "ParentNotProgrammed", "see the Gateway")
-            };
-            let current = (&set.metadata, &set.status);
-            let status = parent_status(&parent, current, &[accepted, programmed], plan, now);
-            let status = Value::serialized(&status);
-            self.patch_status_if_changed(listener_sets(), current.0, current.1, status)
-                .await;
+    /// Updates the status of the objects that an update has touched. Once a minute that is all of
+    /// them, which repeats failed writes.
+    pub(super) async fn write(&mut self, update: &PlanUpdate<'_>) {
+        let (plan, objects, touched) = (update.plan, update.objects, &update.touched);
+        let of_kind = |kind| {
+            let parents = touched.parents.iter().filter(move |id| id.0 == kind);
+            BTreeSet::from_iter(parents.map(|id| id.1.clone()))
+        };
+        let (mut gateways, mut sets) = (
+            of_kind(ParentKind::Gateway),
+            of_kind(ParentKind::ListenerSet),
+        );
+        gateways.append(&mut self.failed);
+        let mut are_nodes_changed = false;
+        for change in update.changes {
+            match change {
+                Change::Nodes | Change::GatewayClasses | Change::TimeElapsed => {
+                    are_nodes_changed = true
+                }
+                Change::Endpoints(name) => {
+                    gateways.extend(objects.service(name).and_then(|s| gateway_of(&s)))
+                }
+                _ => {}
+            }
         }
-        // The empty namespace selects all namespaces.
-        for policy in objects.tls_policies("") {
+        if are_nodes_changed {
+            gateways.extend(self.read_nodes(plan, objects).await);
+        }
+        for name in gateways {
+            let is_programmed = self.write_gateway(&name, plan, objects).await == Some(true);
+            let is_changed = match is_programmed {
+                true => self.programmed.insert(name.clone()),
+                false => self.programmed.remove(&name),
+            };
+            if is_changed {
+                let all = plan.gateway_api_state().listeners().sets.iter();
+                let own = all.filter(|(_, set)| set.gateway == name);
+                sets.extend(own.map(|(name, _)| name.clone()));
+            }
+        }
+        for name in sets {
+            self.write_listener_set(name, plan, objects).await;
+        }
+        let now = self.clock.now();
+        for policy in touched
+            .tls_policies
+            .iter()
+            .filter_map(|name| objects.tls_policy(name))
+        {
             let status = policy_status(&policy, plan, objects, now);
             let resource = backend_tls_policies();
             self.patch_status_if_changed(resource, &policy.metadata, &policy.status, status)
                 .await;
         }
         let unattached = RoutePlan::default();
-        for kind in RouteKind::ALL {
-            for route in objects.routes(kind) {
-                let id = (kind, ObjectName::of(&route.metadata));
-                let attached = plan.gateway_api_state().routes().get(&id);
-                // If the route has no parent that this gateway serves, the entries for earlier
-                // parents are removed.
-                let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
-                if parents != route.status.parents {
-                    let status = model!("route.status", {"parents": parents});
-                    let resource = gateway_api::route_resource(kind);
-                    self.patch_status_if_changed(resource, &route.metadata, &Value::Null, status)
-                        .await;
-                }
+        for id in &touched.routes {
+            let Some(route) = objects.route(id.0, &id.1) else {
+                continue;
+            };
+            let attached = plan.gateway_api_state().routes().get(id);
+            // If the route has no parent that this gateway serves, the entries for earlier
+            // parents are removed.
+            let parents = attached.unwrap_or(&unattached).parent_statuses(&route, now);
+            if parents != route.status.parents {
+                let status = model!("route.status", {"parents": parents});
+                let resource = gateway_api::route_resource(id.0);
+                self.patch_status_if_changed(resource, &route.metadata, &Value::Null, status)
+                    .await;
             }
         }
+    }
+
+    /// Reads the classes and their nodes. Returns the Gateways that a change of these affects.
+    async fn read_nodes(&mut self, plan: &GatewayPlan, objects: &CachedObjects) -> Vec<ObjectName> {
+        // Without the Nodes, a new leader would take all endpoints from the Services.
+        self.addresses.wait_for_sync().await;
+        let classes = objects.gateway_classes().into_iter().map(|class| {
+            let nodes = self.addresses.of_class(&class.metadata);
+            (class.metadata.name.clone(), (class, nodes))
+        });
+        let old = std::mem::replace(&mut self.classes, classes.collect());
+        let (mut ports, mut has_other_nodes) = (BTreeSet::new(), false);
+        for (name, (_, new)) in &self.classes {
+            let old = old.get(name).map_or_default(|(_, nodes)| nodes.as_slice());
+            has_other_nodes |= old.len() != new.len();
+            for (a, b) in old.iter().zip(new) {
+                has_other_nodes |= (&a.node, a.ip, a.internal_ip) != (&b.node, b.ip, b.internal_ip);
+                ports.extend(
+                    a.ports
+                        .symmetric_difference(&b.ports)
+                        .map(|port| port.number),
+                );
+            }
+        }
+        let all = plan.gateway_api_state().listeners().all.iter();
+        let affected =
+            all.filter(|l| has_other_nodes || l.socket_port.is_some_and(|p| ports.contains(&p)));
+        affected.map(|listener| listener.gateway.clone()).collect()
+    }
+
+    /// Writes the Service and the status of a Gateway. Returns whether it is programmed, if it is
+    /// served.
+    async fn write_gateway(
+        &mut self,
+        name: &ObjectName,
+        plan: &GatewayPlan,
+        objects: &CachedObjects,
+    ) -> Option<bool> {
+        let listeners = plan.gateway_api_state().listeners();
+        if !listeners.gateways.contains_key(name) {
+            self.services.forget(name);
+        }
+        let gateway = objects.gateway(name)?;
+        let (class, nodes) = self.classes.get(&gateway.spec.gateway_class_name)?;
+        let synced = self
+            .services
+            .sync((&gateway, class), listeners, nodes, objects)
+            .await;
+        if synced.is_err() {
+            self.failed.insert(name.clone());
+        }
+        let served = listeners.gateways.get(name)?;
+        let all = Vec::from_iter(listeners.all.iter().filter(|l| l.gateway == *name));
+        let reachability = if served.has_own_address {
+            let service = own_service(name, objects);
+            Reachability::by_service(&gateway, &all, nodes, service.as_deref(), synced.err())
+        } else {
+            Reachability::by_nodes(&gateway, &all, nodes)
+        };
+        let conditions = gateway_conditions(&gateway, served, &all, reachability.obstacle);
+        let current = (&gateway.metadata, &gateway.status);
+        let parent = (ParentKind::Gateway, name.clone());
+        let shared = parent_status(&parent, current, &conditions, plan, self.clock.now());
+        let sets = all.iter().filter(|l| l.parent != parent && l.is_valid());
+        let sets = BTreeSet::from_iter(sets.map(|l| &l.parent)).len();
+        let status = model!("Gateway.status", {
+            "conditions": shared.conditions, "listeners": shared.listeners,
+            "attachedListenerSets": sets, "addresses": reachability.addresses,
+        });
+        self.patch_status_if_changed(gateways(), current.0, current.1, status)
+            .await;
+        Some(
+            conditions
+                .iter()
+                .any(|c| c.kind == "Programmed" && c.is_true),
+        )
+    }
+
+    async fn write_listener_set(
+        &self,
+        name: ObjectName,
+        plan: &GatewayPlan,
+        objects: &CachedObjects,
+    ) {
+        let listeners = plan.gateway_api_state().listeners();
+        let Some((set, served)) = objects.listener_set(&name).zip(listeners.sets.get(&name)) else {
+            return;
+        };
+        let parent = (ParentKind::ListenerSet, name);
+        let own = Vec::from_iter(listeners.all.iter().filter(|l| l.parent == parent));
+        let accepted = served.rejection.clone().unwrap_or_else(|| accepted(&own));
+        let programmed = if !accepted.is_true {
+            accepted.of_kind("Programmed")
+        } else if self.programmed.contains(&served.gateway) {
+            Condition::new_true("Programmed", "Programmed")
+        } else {
+            Condition::new_false("Programmed", "ParentNotProgrammed", "see the Gateway")
+        };
+        let (current, now) = ((&set.metadata, &set.status), self.clock.now());
+        let status = parent_status(&parent, current, &[accepted, programmed], plan, now);
+        let status = Value::serialized(&status);
+        self.patch_status_if_changed(listener_sets(), current.0, current.1, status)
+            .await;
     }
 
     async fn patch_status_if_changed(
@@ -184,10 +272,7 @@ fn policy_status(
 ) -> Value {
     let targets = policy.spec.target_refs.iter();
     let targets = targets.map(|t| ObjectName::new(&policy.metadata.namespace, &t.name));
-    let targets: BTreeSet<ObjectName> = targets.collect();
-    let routes = plan.gateway_api_state().routes().values();
-    let routes = routes.filter(|r| r.backends.iter().any(|b| targets.contains(&b.service)));
-    let gateways: BTreeSet<&ObjectName> = routes.flat_map(|r| &r.gateways).collect();
+    let gateways = BTreeSet::from_iter(targets.flat_map(|name| plan.gateways_of_service(&name)));
     let conditions = backend_tls::conditions(policy, objects);
     let own = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
@@ -298,15 +383,10 @@ fn parent_status(
         let old = old.map_or_default(conditions_of);
         let kinds = listener.route_kinds.iter();
         let kinds = kinds.map(|k| model!("routeKind", {"group": GROUP, "kind": k.name()}));
-        let key = (parent.clone(), listener.name.clone());
-        let attached = state
-            .routes()
-            .values()
-            .filter(|r| !r.is_rejected && r.listeners.contains_key(&key));
         model!("listenerStatus.listeners", {
             "name": listener.name,
             "supportedKinds": Value::from_iter(kinds),
-            "attachedRoutes": attached.count(),
+            "attachedRoutes": state.attached_route_count(listener),
             "conditions": conditions_to_json(&listener.conditions(), old, generation, now),
         })
     });

@@ -37,13 +37,14 @@ pub(super) struct ServedIngresses {
 
 impl ServedIngresses {
     /// Records the state of the plan, and has the status of changed Ingresses written.
-    pub(super) fn update(&self, plan: &GatewayPlan) {
-        let all = plan.ingresses();
-        let new = all.map(|name| (name.clone(), plan.serves(name))).collect();
+    pub(super) fn update(&self, plan: &GatewayPlan, touched: &BTreeSet<ObjectName>) {
         let mut by_name = self.by_name.lock();
-        let old = std::mem::replace(&mut *by_name, new);
-        for (name, is_served) in &*by_name {
-            if old.get(name) != Some(is_served) {
+        for name in touched {
+            let Some(is_served) = plan.has_ingress(name).then(|| plan.serves(name)) else {
+                by_name.remove(name);
+                continue;
+            };
+            if by_name.insert(name.clone(), is_served) != Some(is_served) {
                 self.queue.add(name.clone());
             }
         }

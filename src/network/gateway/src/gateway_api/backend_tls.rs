@@ -1,9 +1,6 @@
 //! Finds the BackendTLSPolicy of a backend, and reads from it the hostname and CA that verify the
 //! backend's certificate. No I/O.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use super::condition::Condition;
 use super::references::{ca_certificates, unresolved};
 use crate::backends::BackendRef;
@@ -22,7 +19,7 @@ pub fn for_backend(
     objects: &dyn GatewayObjects,
 ) -> Option<Result<BackendTls, Condition>> {
     let port = backend.find_service_port(service).ok()?;
-    let policies = objects.tls_policies(&backend.service.namespace);
+    let policies = objects.tls_policies(&backend.service);
     let targets_backend = |reference: &&Reference| {
         let matches_port = reference
             .section_name
@@ -49,9 +46,10 @@ fn age(policy: &BackendTlsPolicyView) -> (&Option<String>, &str) {
 pub fn conditions(policy: &BackendTlsPolicyView, objects: &dyn GatewayObjects) -> [Condition; 2] {
     let [mut accepted, mut resolved] =
         ["Accepted", "ResolvedRefs"].map(|k| Condition::new_true(k, k));
-    let others = objects.tls_policies(&policy.metadata.namespace);
     let targets = &policy.spec.target_refs;
     let lost = Vec::from_iter(targets.iter().filter_map(|target| {
+        let others =
+            objects.tls_policies(&ObjectName::new(&policy.metadata.namespace, &target.name));
         let mut older = others.iter().filter(|other| age(other) < age(policy));
         let older = older.find(|other| other.spec.target_refs.contains(target))?;
         let (older, service) = (&older.metadata.name, &target.name);
@@ -72,15 +70,6 @@ pub fn conditions(policy: &BackendTlsPolicyView, objects: &dyn GatewayObjects) -
         Ok(_) => {}
     }
     [accepted, resolved]
-}
-
-/// The ConfigMaps with the CA certificates of policies.
-pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectName> {
-    let references = policies.iter().flat_map(|policy| {
-        let references = policy.spec.validation.ca_certificate_refs.iter();
-        references.map(|r| ObjectName::new(&policy.metadata.namespace, &r.name))
-    });
-    references.collect()
 }
 
 /// Reads a policy. The error is the false condition for its status.

@@ -96,6 +96,14 @@ pub fn own_service(gateway: &ObjectName, objects: &dyn GatewayObjects) -> Option
     service.filter(|s| s.metadata.labels.contains_key(GATEWAY_SERVICE_LABEL))
 }
 
+/// The Gateway to which a Service gives its address.
+pub fn gateway_of(service: &ServiceView) -> Option<ObjectName> {
+    let metadata = &service.metadata;
+    metadata.labels.get(GATEWAY_SERVICE_LABEL)?;
+    let owner = metadata.controller()?;
+    Some(ObjectName::new(&metadata.namespace, &owner.name))
+}
+
 /// The port of a Gateway's Service that clients connect to.
 pub fn public_port(port: &ServicePort) -> SocketPort {
     let (number, is_udp) = (port.port, port.protocol == Protocol::UDP);

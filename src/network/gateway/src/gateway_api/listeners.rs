@@ -3,7 +3,7 @@
 
 mod conflicts;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -76,7 +76,7 @@ pub struct Listener {
     /// The port that clients connect to.
     pub port: u16,
     /// The port of the proxy's socket; `None` until the Gateway's Service has one.
-    socket_port: Option<u16>,
+    pub socket_port: Option<u16>,
     /// Whether the socket serves this Gateway alone.
     pub has_own_address: bool,
     /// The hostname; empty for all.
@@ -415,6 +415,37 @@ impl Listeners {
         out.uses_namespace_selector |= out.all.iter().any(|l| l.namespaces.is_selector());
         conflicts::refuse_conflicting(&mut out.all, ingress_ports);
         out
+    }
+
+    /// The Gateways and ListenerSets that differ in anything on which their routes depend.
+    pub fn parents_that_differ(&self, other: &Listeners) -> BTreeSet<ParentId> {
+        let [own, others] = [self, other].map(|listeners| {
+            let mut by_parent = BTreeMap::new();
+            for (name, gateway) in &listeners.gateways {
+                by_parent.insert(
+                    (ParentKind::Gateway, name),
+                    (Some(gateway), None, Vec::new()),
+                );
+            }
+            for (name, set) in &listeners.sets {
+                let gateway = listeners.gateways.get(&set.gateway);
+                by_parent.insert(
+                    (ParentKind::ListenerSet, name),
+                    (gateway, Some(set), Vec::new()),
+                );
+            }
+            for listener in &listeners.all {
+                let parent = by_parent.entry((listener.parent.0, &listener.parent.1));
+                parent.or_default().2.push(listener);
+            }
+            by_parent
+        });
+        let changed = own
+            .iter()
+            .filter(|(id, parent)| others.get(*id) != Some(*parent));
+        let added = others.keys().filter(|id| !own.contains_key(*id));
+        let ids = changed.map(|(id, _)| id).chain(added);
+        ids.map(|(kind, name)| (*kind, (*name).clone())).collect()
     }
 
     /// Whether this is a Gateway that the nodes serve, or a ListenerSet that names one.

@@ -10,6 +10,7 @@ use super::condition::Condition;
 use crate::certificates::NamedCertificate;
 use crate::config::TlsCertificate;
 use crate::objects::GatewayObjects;
+use crate::plan::GatewayObjectChange;
 use crate::views::gateway_api::Reference;
 use crate::views::{ObjectName, ReferencedObjectState};
 
@@ -70,6 +71,28 @@ pub struct ReferencedNames {
     pub secrets: BTreeSet<ObjectName>,
     /// The ConfigMaps with CA certificates.
     pub config_maps: BTreeSet<ObjectName>,
+}
+
+impl ReferencedNames {
+    /// Whether it has the Secret or the ConfigMap of this change.
+    pub(crate) fn contains(&self, object: &GatewayObjectChange) -> bool {
+        match object {
+            GatewayObjectChange::Secret(name) => self.secrets.contains(name),
+            GatewayObjectChange::ConfigMap(name) => self.config_maps.contains(name),
+            _ => false,
+        }
+    }
+
+    /// The changes of the objects that only one of them has.
+    pub(crate) fn symmetric_difference(
+        &self,
+        other: &Self,
+    ) -> impl Iterator<Item = GatewayObjectChange> + use<> {
+        let secrets = (&self.secrets ^ &other.secrets).into_iter();
+        let config_maps = (&self.config_maps ^ &other.config_maps).into_iter();
+        (secrets.map(GatewayObjectChange::Secret))
+            .chain(config_maps.map(GatewayObjectChange::ConfigMap))
+    }
 }
 
 /// Reads certificates. In its methods, `from` is the kind and the namespace of the object with the

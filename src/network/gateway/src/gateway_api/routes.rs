@@ -67,28 +67,31 @@ pub struct RoutePlan {
     pub rules: BTreeMap<Option<ObjectName>, RouteRules>,
     /// The backends that the route refers to.
     pub backends: BTreeSet<BackendRef>,
+    /// The Services that it names, also those that it may not use.
+    pub services: BTreeSet<ObjectName>,
     /// The status for each parent that the nodes serve.
     pub parent_statuses: Vec<ParentStatus>,
 }
 
-/// A parent reference to a Gateway or a ListenerSet that the nodes serve.
-struct ServedParent<'a> {
+/// A parent reference to a Gateway or a ListenerSet.
+pub(crate) struct RouteParent<'a> {
     raw: &'a Value,
     reference: Reference,
-    id: ParentId,
+    pub(crate) id: ParentId,
 }
 
-fn served_parents<'a>(view: &'a RouteView, listeners: &Listeners) -> Vec<ServedParent<'a>> {
-    let parent = |raw: &'a Value| {
+pub(crate) fn parents(view: &RouteView) -> impl Iterator<Item = RouteParent<'_>> {
+    view.spec.parent_refs.iter().filter_map(|raw| {
         let reference = Reference::deserialize(raw).ok()?;
         let mut kinds = [ParentKind::Gateway, ParentKind::ListenerSet].into_iter();
         let kind = kinds.find(|kind| reference.is(GROUP, kind.name()))?;
         let id = (kind, reference.object_name(&view.metadata.namespace));
-        listeners
-            .has_parent(&id)
-            .then_some(ServedParent { raw, reference, id })
-    };
-    view.spec.parent_refs.iter().filter_map(parent).collect()
+        Some(RouteParent { raw, reference, id })
+    })
+}
+
+fn served_parents<'a>(view: &'a RouteView, listeners: &Listeners) -> Vec<RouteParent<'a>> {
+    Vec::from_iter(parents(view).filter(|parent| listeners.has_parent(&parent.id)))
 }
 
 /// The size of a route in the unit of the budget; `None` if it has no parent that the nodes serve.
@@ -164,7 +167,7 @@ pub fn attach(
         let entry = plan.rules.entry(tls_client.clone());
         entry.or_insert_with(|| rules.translate(view, tls_client.clone()));
     }
-    plan.backends = rules.backends;
+    (plan.backends, plan.services) = (rules.backends, rules.services);
     plan
 }
 
@@ -202,7 +205,7 @@ impl RoutePlan {
         &mut self,
         kind: RouteKind,
         view: &RouteView,
-        parent: &ServedParent<'_>,
+        parent: &RouteParent<'_>,
         listeners: &Listeners,
         objects: &dyn GatewayObjects,
     ) -> Result<(), Condition> {

@@ -44,6 +44,7 @@ pub(super) struct RuleTranslator<'a> {
     /// The Gateway whose certificate the backends of the current translation get.
     tls_client: Option<ObjectName>,
     pub(super) backends: BTreeSet<BackendRef>,
+    pub(super) services: BTreeSet<ObjectName>,
     /// The `ResolvedRefs` condition.
     pub(super) resolved_refs: Condition,
     /// Why the route is not accepted.
@@ -62,6 +63,7 @@ impl<'a> RuleTranslator<'a> {
             objects,
             tls_client: None,
             backends: BTreeSet::new(),
+            services: BTreeSet::new(),
             resolved_refs: Condition::new_true("ResolvedRefs", "ResolvedRefs"),
             rejection: None,
         }
@@ -259,6 +261,7 @@ impl<'a> RuleTranslator<'a> {
             return Err(unresolved("InvalidKind", message));
         }
         let service = reference.object_name(&self.name.namespace);
+        self.services.insert(service.clone());
         let from = (self.kind.name(), self.name.namespace.as_str());
         if !is_reference_permitted(from, ("Service", &service), self.objects) {
             let message = format!("no ReferenceGrant allows Service {service}");

@@ -4,10 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::hostname_covers;
-use super::listeners::{Listener, ListenerMode, Listeners};
+use super::listeners::{Listener, ListenerMode, Listeners, ParentId};
 use super::routes::{RouteAttachment, RoutePlan};
 use super::rules::RouteRules;
-use crate::backends::BackendRef;
 use crate::config::{ProxyListener, SocketPort, TlsMode, WeightedBackend};
 use crate::ownership::{HostClaim, HostOwners};
 use crate::precedence::RankedRoute;
@@ -71,6 +70,8 @@ pub struct GatewayState {
     routes: BTreeMap<RouteId, RoutePlan>,
     /// The attached routes, by hostname.
     by_host: BTreeMap<String, BTreeSet<RouteId>>,
+    /// The number of accepted routes, by the parent and the name of a listener.
+    attached_counts: BTreeMap<(ParentId, String), usize>,
 }
 
 impl GatewayState {
@@ -89,19 +90,19 @@ impl GatewayState {
         &self.routes
     }
 
-    /// The routes that refer to a Service.
-    pub fn routes_to_service(&self, service: &ObjectName) -> Vec<RouteId> {
-        let uses = |route: &RoutePlan| route.backends.iter().any(|b| b.service == *service);
-        let found = self.routes.iter().filter(|(_, route)| uses(route));
-        found.map(|(id, _)| id.clone()).collect()
+    /// The number of accepted routes of a listener.
+    pub fn attached_route_count(&self, listener: &Listener) -> usize {
+        let key = (listener.parent.clone(), listener.name.clone());
+        self.attached_counts.get(&key).copied().unwrap_or(0)
     }
 
-    /// Replaces the listeners, and adds their old and new hostnames to `hosts`. Returns whether the
-    /// listeners changed.
-    pub fn set_listeners(&mut self, new: Listeners, hosts: &mut BTreeSet<String>) -> bool {
-        if new == self.listeners {
-            return false;
-        }
+    /// Replaces the listeners. Returns the old ones, and the Gateways and ListenerSets that have
+    /// changed, whose old and new hostnames it adds to `hosts`.
+    pub fn set_listeners(
+        &mut self,
+        new: Listeners,
+        hosts: &mut BTreeSet<String>,
+    ) -> (Listeners, BTreeSet<ParentId>) {
         let old = std::mem::replace(&mut self.listeners, new);
         self.by_port.clear();
         for (i, listener) in self.listeners.all.iter().enumerate() {
@@ -111,19 +112,21 @@ impl GatewayState {
                 self.by_port.entry(port.number).or_default().push(i);
             }
         }
+        let changed = old.parents_that_differ(&self.listeners);
         let all = old.all.iter().chain(&self.listeners.all);
-        hosts.extend(all.map(|l| l.hostname.clone()));
-        true
+        let of_changed = all.filter(|listener| changed.contains(&listener.parent));
+        hosts.extend(of_changed.map(|listener| listener.hostname.clone()));
+        (old, changed)
     }
 
-    /// Replaces a route, and adds its old and new hostnames to `hosts`. Returns the old and new
-    /// backends if the route changed.
+    /// Replaces a route, and adds its old and new hostnames to `hosts`. Returns the old one if it
+    /// has changed, which is empty if the route is new.
     pub fn set_route(
         &mut self,
         id: &RouteId,
         new: Option<RoutePlan>,
         hosts: &mut BTreeSet<String>,
-    ) -> Option<[BTreeSet<BackendRef>; 2]> {
+    ) -> Option<RoutePlan> {
         let new = new.filter(|route| !route.parent_statuses.is_empty());
         if self.routes.get(id) == new.as_ref() {
             return None;
@@ -138,16 +141,23 @@ impl GatewayState {
             }
             hosts.insert(hostname.clone());
         }
-        let backends = new.as_ref().map(|route| route.backends.clone());
+        for key in old.listeners.keys().filter(|_| !old.is_rejected) {
+            if let Some(count) = self.attached_counts.remove(key).filter(|count| *count > 1) {
+                self.attached_counts.insert(key.clone(), count - 1);
+            }
+        }
         if let Some(new) = new {
             for RouteAttachment { hostname, .. } in &new.attachments {
                 let route_ids = self.by_host.entry(hostname.clone()).or_default();
                 route_ids.insert(id.clone());
                 hosts.insert(hostname.clone());
             }
+            for key in new.listeners.keys().filter(|_| !new.is_rejected) {
+                *self.attached_counts.entry(key.clone()).or_default() += 1;
+            }
             self.routes.insert(id.clone(), new);
         }
-        Some([old.backends, backends.unwrap_or_default()])
+        Some(old)
     }
 
     /// All hostnames of listeners and routes.

@@ -13,6 +13,7 @@ use super::gateway_tests::{
 };
 use super::*;
 use crate::config::HostKey;
+use crate::views::gateway_api::RouteKind;
 
 fn https_listener(port: u16) -> Value {
     let tls = json!({"certificateRefs": [{"name": "tls"}]});
@@ -183,7 +184,7 @@ fn a_policy_with_options_or_an_older_rival_is_refused() {
             "BackendTLSPolicy",
             json!({"metadata": {"name": name}, "spec": spec}),
         );
-        let policy = objects.tls_policies("shop").pop().expect("the last one");
+        let policy = objects.all_tls_policies().pop().expect("the last one");
         assert_eq!(
             backend_tls::conditions(&policy, &objects)[0].reason,
             expected

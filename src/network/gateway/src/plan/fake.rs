@@ -19,7 +19,7 @@ use crate::config::{
 };
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
-    RouteView,
+    RouteKind, RouteView,
 };
 use crate::views::{
     EndpointSliceView, IngressClassView, IngressView, NamespaceView, ReferencedObjectState,
@@ -75,8 +75,7 @@ impl FakeObjects {
         let change = |(kind, name): &(&'static str, ObjectName)| match *kind {
             "Ingress" => GatewayObjectChange::Ingress(name.clone()),
             "IngressClass" => GatewayObjectChange::IngressClasses,
-            "BackendTLSPolicy" => GatewayObjectChange::TlsPolicies,
-            _ => GatewayObjectChange::GatewaysOrGrants,
+            _ => GatewayObjectChange::GatewayClasses,
         };
         self.0.keys().map(change).collect()
     }
@@ -116,9 +115,18 @@ impl GatewayObjects for FakeObjects {
         all
     }
 
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>> {
-        let mut all = self.all::<BackendTlsPolicyView>("BackendTLSPolicy");
-        all.retain(|p| namespace.is_empty() || p.metadata.namespace == namespace);
+    fn all_tls_policies(&self) -> Vec<Arc<BackendTlsPolicyView>> {
+        self.all("BackendTLSPolicy")
+    }
+
+    fn tls_policy(&self, name: &ObjectName) -> Option<Arc<BackendTlsPolicyView>> {
+        self.get("BackendTLSPolicy", name)
+    }
+
+    fn tls_policies(&self, target: &ObjectName) -> Vec<Arc<BackendTlsPolicyView>> {
+        let mut all = self.all_tls_policies();
+        all.retain(|p| p.metadata.namespace == target.namespace);
+        all.retain(|p| p.spec.target_refs.iter().any(|t| t.name == target.name));
         all
     }
 

@@ -11,6 +11,7 @@ use super::fake::{FakeObjects, now, service_with_slice, simulate_request, tls_se
 use super::*;
 use crate::config::{HostKey, TlsMode};
 use crate::gateway_api::routes::RoutePlan;
+use crate::views::gateway_api::RouteKind;
 
 const OTHER_NAMESPACE: &str = "other";
 
@@ -240,7 +241,7 @@ fn grants_allow_references_to_other_namespaces() {
         let (kind, object) = grant(from);
         objects.put(kind, object);
         plan.update(
-            &[GatewayObjectChange::GatewaysOrGrants].into(),
+            &[GatewayObjectChange::Grants(OTHER_NAMESPACE.into())].into(),
             &objects,
             now(),
         );
@@ -320,7 +321,7 @@ fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
     assert_eq!(backend(&plan), GatewayBackend::default());
     let config_map = json!({"metadata": {"name": "ca"}, "data": {"ca.crt": ca}});
     let name = objects.put("ConfigMap", config_map);
-    assert!(plan.referenced_config_maps().contains(&name));
+    assert!(plan.refers_to(&GatewayObjectChange::ConfigMap(name.clone())));
     plan.update(
         &[GatewayObjectChange::ConfigMap(name)].into(),
         &objects,

@@ -190,7 +190,11 @@ fn a_listener_set_adds_listeners_while_its_gateway_allows_it() {
             "Namespace",
             json!({"metadata": {"name": "evil", "labels": {"edge": label}}}),
         );
-        plan.update(&[GatewayObjectChange::Namespaces].into(), &objects, now());
+        plan.update(
+            &[GatewayObjectChange::Namespace("evil".into())].into(),
+            &objects,
+            now(),
+        );
         assert_eq!(accepted(&plan).join(" "), reasons);
         assert_eq!(
             simulate_request(plan.config(), "GET http://a.test/"),
@@ -214,7 +218,7 @@ fn no_client_is_admitted_without_the_ca_or_through_an_ingress() {
     assert!(plan.config().listeners.is_empty());
 
     let name = objects.put("ConfigMap", ca("ca").1);
-    assert!(plan.referenced_config_maps().contains(&name));
+    assert!(plan.refers_to(&GatewayObjectChange::ConfigMap(name.clone())));
     plan.update(
         &[GatewayObjectChange::ConfigMap(name)].into(),
         &objects,

@@ -11,6 +11,7 @@ use super::gateway_tests::{
 use super::tests::{assert_outcomes, ingress, problem_reasons, with_tls};
 use super::*;
 use crate::ingress::restrictions::ACCEPT_ANNOTATION;
+use crate::views::gateway_api::RouteKind;
 
 const MIDDLEWARES: &str = "traefik.ingress.kubernetes.io/router.middlewares";
 const PLUGINS: &str = "konghq.com/plugins";

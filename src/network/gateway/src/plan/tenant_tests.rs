@@ -12,6 +12,7 @@ use super::*;
 use crate::budget::text_bytes;
 use crate::config::{HostKey, TlsMode};
 use crate::ingress::class::DEFAULT_CERTIFICATE_ANNOTATION;
+use crate::views::gateway_api::RouteKind;
 
 pub(super) type Object = (&'static str, Value);
 

@@ -34,6 +34,7 @@ impl GatewayPlan {
         for hostname in hostnames {
             let (hosts, problems) = self.virtual_hosts(hostname, &lent_defaults);
             self.remove_virtual_hosts(hostname, &known_ports);
+            (self.touched.config.hosts).extend(hosts.iter().map(|(key, _)| key.clone()));
             self.config.hosts.extend(hosts);
             if self
                 .ingresses_by_host
@@ -42,9 +43,12 @@ impl GatewayPlan {
             {
                 self.ingresses_by_host.remove(hostname);
             }
-            if problems == HostProblems::default() {
-                self.host_problems.remove(hostname);
-            } else {
+            let old = self.host_problems.remove(hostname).unwrap_or_default();
+            for each in [&old, &problems].into_iter().filter(|_| old != problems) {
+                (self.touched.ingresses).extend(each.of_ingresses.keys().cloned());
+                self.touched.routes.extend(each.of_routes.keys().cloned());
+            }
+            if problems != HostProblems::default() {
                 self.host_problems.insert(hostname.clone(), problems);
             }
         }
@@ -62,9 +66,8 @@ impl GatewayPlan {
             .collect();
         keys.extend(ports.iter().map(|port| key(*port, hostname.to_owned())));
         keys.extend(hostname.is_empty().then(HostKey::of_default_certificate));
-        for key in &keys {
-            self.config.hosts.remove(key);
-        }
+        keys.retain(|key| self.config.hosts.remove(key).is_some());
+        self.touched.config.hosts.extend(keys);
     }
 
     /// The entries that Ingresses have for a hostname, oldest first.

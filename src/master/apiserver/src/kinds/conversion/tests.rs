@@ -12,8 +12,8 @@ use kontiki_storage::stored;
 use super::*;
 use crate::egress::service_endpoints::{EndpointDialer, ServiceEndpoint};
 use crate::kinds::served_kinds::ServedKinds;
-use crate::storage::cache::CacheMemory;
 use crate::metrics::AdmissionMetrics;
+use crate::storage::cache::CacheMemory;
 use crate::storage::cache_feed::CacheFeed;
 
 struct FailingDialer;
@@ -89,7 +89,12 @@ impl Caches {
             kind.cache.clone()
         };
         let slices = cache("discovery.k8s.io", "endpointslices");
-        let converter = Converter::new(client, cache("", "services"), slices, memory.process.clone());
+        let converter = Converter::new(
+            client,
+            cache("", "services"),
+            slices,
+            memory.process.clone(),
+        );
         Caches {
             kinds,
             feed,

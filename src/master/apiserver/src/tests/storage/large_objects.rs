@@ -50,7 +50,12 @@ async fn change(c: &TestApiServer, n: usize, version: char) -> Value {
 
 /// The version and the data of objects, which all representations have.
 fn contents<'a>(objects: impl IntoIterator<Item = &'a Value>) -> Vec<(Value, Value)> {
-    let content = |object: &Value| (object["metadata"]["resourceVersion"].clone(), object["data"].clone());
+    let content = |object: &Value| {
+        (
+            object["metadata"]["resourceVersion"].clone(),
+            object["data"].clone(),
+        )
+    };
     objects.into_iter().map(content).collect()
 }
 
