@@ -95,6 +95,15 @@ impl RevocationList {
         self.0.borrow().iter().any(|r| r.covers(certificate))
     }
 
+    /// The time until which new certificates of a user are revoked.
+    pub fn end_for_user(&self, name: &str) -> Option<Timestamp> {
+        let end = |revocation: &Revocation| match revocation {
+            Revocation::User(user, end) if user == name => Some(*end),
+            _ => None,
+        };
+        self.0.borrow().iter().filter_map(end).max()
+    }
+
     /// Completes when the first certificate of a chain is revoked; never for an empty chain.
     pub fn wait_until_revoked(
         &self,

@@ -201,6 +201,8 @@ pub struct ControllersConfig {
     pub signing_ca: Option<Arc<Ca>>,
     /// The longest validity of signed certificates.
     pub cluster_signing_duration: Duration,
+    /// No certificate is signed that these would revoke at once.
+    pub revocations: kontiki_pki::RevocationList,
     /// Signs the tokens of Secrets of type `kubernetes.io/service-account-token`. Without it these
     /// Secrets get no tokens.
     pub token_signer: Option<serviceaccount_token::TokenSigner>,
@@ -227,6 +229,7 @@ impl Default for ControllersConfig {
             root_ca_pem: String::new(),
             signing_ca: None,
             cluster_signing_duration: CLUSTER_SIGNING_DURATION,
+            revocations: kontiki_pki::RevocationList::default(),
             token_signer: None,
             apiserver_alt_names: SubjectAltNames::default(),
             load_balancers: service_lb::LoadBalancerConfig::default(),
@@ -289,7 +292,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("certificatesigningrequest-cleaner-controller", Plain(csrcleaner::start)),
     ("certificatesigningrequest-signing-controller", Configured(|c, config, _| {
         if let Some(ca) = &config.signing_ca {
-            csrsigning::start(c, ca.clone(), config.cluster_signing_duration);
+            csrsigning::start(c, ca.clone(), config.cluster_signing_duration, config.revocations.clone());
         }
     })),
     ("cloud-node-lifecycle-controller", Configured(|c, config, _| cloud_node_lifecycle::start(c, config.is_instance_deleted.clone()))),

@@ -13,7 +13,7 @@ use kontiki_api::model;
 use kontiki_base::{Clock, error_chain};
 use kontiki_json::Value;
 use kontiki_pki::sign::{CertificateUsage, SigningPolicy};
-use kontiki_pki::{Ca, MACHINE_API_DNS_NAME};
+use kontiki_pki::{Ca, MACHINE_API_DNS_NAME, RevocationList};
 use kontiki_reconcile::{Action, CallError, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -35,10 +35,16 @@ struct CsrSigningController {
     clock: Arc<dyn Clock>,
     ca: Arc<Ca>,
     duration: Duration,
+    revocations: RevocationList,
 }
 
 /// Starts the controller. `duration` is the longest validity of certificates.
-pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
+pub fn start(
+    context: &ControllerContext,
+    ca: Arc<Ca>,
+    duration: Duration,
+    revocations: RevocationList,
+) {
     let requests = context.cached_client::<CertificateSigningRequest>(
         known::certificatesigningrequests(),
         "csrsigning",
@@ -49,6 +55,7 @@ pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
         clock: context.clock.clone(),
         ca,
         duration,
+        revocations,
     };
     context.run(&queue, WORKERS, controller);
 }
@@ -145,9 +152,17 @@ impl Reconciler<String> for CsrSigningController {
             return Ok(Action::AwaitChange);
         };
         let now = self.clock.now();
-        let status = match plan(&csr, self.duration, now) {
-            None => return Ok(Action::AwaitChange),
-            Some(CsrSigningCommand::Sign(policy)) => match sign(&self.ca, &csr, &policy) {
+        let Some(command) = plan(&csr, self.duration, now) else {
+            return Ok(Action::AwaitChange);
+        };
+        // A revocation covers the whole second in which it was created.
+        let user = csr.parse_request().map_or_default(|r| r.common_name);
+        let end = self.revocations.end_for_user(&user);
+        if let Some(rest) = end.and_then(|end| Duration::try_from(end.duration_since(now)).ok()) {
+            return Ok(Action::RequeueAfter(rest.min(Duration::from_secs(1))));
+        }
+        let status = match command {
+            CsrSigningCommand::Sign(policy) => match sign(&self.ca, &csr, &policy) {
                 Ok(pem) => {
                     model!(certificates_v1::CertificateSigningRequestStatus, {
                         "certificate": STANDARD.encode(pem),
@@ -155,7 +170,7 @@ impl Reconciler<String> for CsrSigningController {
                 }
                 Err(e) => failed_status(&csr, &error_chain(&e), now),
             },
-            Some(CsrSigningCommand::Fail(why)) => failed_status(&csr, &why, now),
+            CsrSigningCommand::Fail(why) => failed_status(&csr, &why, now),
         };
         self.requests.patch_status(&csr, &status).await?;
         Ok(Action::AwaitChange)
@@ -274,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn certificates_are_signed_by_the_cluster_ca() {
+    async fn certificates_are_signed_by_the_cluster_ca_after_the_second_of_a_revocation() {
         let (api, tasks) = (FakeApi::default(), kontiki_base::Tasks::default());
         let ca = Arc::new(Ca::create("kubernetes").expect("a CA"));
         let csr = approved_csr(&["digital signature", "client auth"]);
@@ -290,7 +305,15 @@ mod tests {
         let informers = SharedInformerFactory::new(api.api(), tasks.clone());
         let clock = Arc::new(kontiki_base::SystemClock);
         let context = ControllerContext::new(&informers, api.api(), tasks.clone(), clock);
-        start(&context, ca.clone(), YEAR);
+        let (revocations, end) = (
+            RevocationList::default(),
+            Timestamp::now() + SignedDuration::from_secs(1),
+        );
+        revocations.replace(vec![kontiki_pki::Revocation::User(
+            "system:node:n1".into(),
+            end,
+        )]);
+        start(&context, ca.clone(), YEAR, revocations.clone());
         let wait = Wait::at_most(Duration::from_secs(10));
         let signed = wait
             .until("it is signed", async || {
@@ -304,6 +327,8 @@ mod tests {
             &signed.certificate_pem(),
             ca.cert_pem()
         ));
+        let issued = kontiki_pki::CertificateSummary::from_pem(&signed.certificate_pem());
+        assert!(!revocations.contains(&issued.expect("a certificate")));
         assert_eq!(signed.state(), CsrState::Approved, "conditions stay");
         tasks.stop().await;
     }

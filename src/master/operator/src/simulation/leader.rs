@@ -36,11 +36,19 @@ enum PassEnd {
 }
 
 impl World {
+    /// Of two masters, only the leader votes.
+    fn has_learner(&self) -> bool {
+        self.store.members.len() == 2
+    }
+
     pub(super) fn known(&self, machines: &BTreeMap<String, Arc<Machine>>) -> Vec<KnownMachine> {
         let members = Vec::from_iter(self.store.members.iter().map(|&index| MemberStatus {
             id: index as u64,
             member: Member::new(self.hosts[index].name.clone(), String::new()),
-            role: MemberRole::Voter,
+            role: match self.has_learner() && self.leader != Some(index) {
+                true => MemberRole::Learner,
+                false => MemberRole::Voter,
+            },
             leader: self.leader == Some(index),
             lag: Some(0),
             last_contact: None,
@@ -210,7 +218,7 @@ impl World {
     /// Returns whether the Machine was written.
     fn update_machine(&mut self, machine: &KnownMachine, action: MachineAction) -> Checked<bool> {
         let name = &machine.name;
-        let index = self.index_of(name);
+        let (index, has_learner) = (self.index_of(name), self.has_learner());
         match (action, self.machine_mut(index)) {
             (MachineAction::SetFinalizer(is_set), Some(object)) => {
                 object.metadata.finalizers = Vec::from_iter(is_set.then(|| FINALIZER.into()));
@@ -252,6 +260,7 @@ impl World {
                 self.check_destruction(name)?;
                 self.store.machines.remove(name);
             }
+            (MachineAction::TransferLeadership, _) if has_learner => {}
             (MachineAction::TransferLeadership, _) => {
                 let own = self.leader;
                 self.elect_another();
