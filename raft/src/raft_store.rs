@@ -62,6 +62,11 @@ pub struct RaftStore {
 }
 
 impl RaftStore {
+    /// Replaces [`StoreConfig::quota_bytes`].
+    pub fn set_quota(&self, bytes: u64) {
+        self.core.quota_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Opens the store in its data directory, which is created if it does not exist. Returns when
     /// the store is writable and has applied every acknowledged write. Without a quorum it returns
     /// after a few seconds, and serves once the quorum is back.

@@ -57,9 +57,22 @@ fn a_master_restarts_only_if_it_has_to_and_can() -> Result<()> {
         Ok(())
     })?;
 
+    let live = json!({"backups": {"interval": "1s", "retention": 2}, "store": {"quota": "9Mi"}});
+    patch_spec(&master, &live)?;
+    wait::until("a snapshot and the new quota", DEADLINE, || {
+        ensure!(
+            log()?.contains("a snapshot was taken"),
+            "{}",
+            master.log_tail()
+        );
+        let metrics = master.kubectl(&["get", "--raw", "/metrics"])?;
+        ensure!(metrics.contains("kontiki_store_quota_bytes 9437184"));
+        Ok(())
+    })?;
+
     // It would not start with this file.
     std::fs::write(master.path("config/config.yaml"), "kubelet: {maxPodz: 33}")?;
-    patch_spec(&master, &json!({"backups": {"retention": 4}}))?;
+    patch_spec(&master, &json!({"store": {"electionTimeoutMax": "6s"}}))?;
     master.observer().until("the refusal", DEADLINE, |api| {
         let config = api.read(&["get", "clusterconfig/cluster", "-o", "json"])?;
         ensure!(

@@ -40,7 +40,7 @@ pub(crate) struct StoreCore {
     pub(crate) addresses: PeerAddresses,
     pub(crate) data_dir: PathBuf,
     pub(crate) disk: DiskSpace,
-    quota_bytes: u64,
+    pub(crate) quota_bytes: AtomicU64,
     pub(crate) memory: Arc<ProcessMemory>,
     pub(crate) hashes: StateHashes,
     /// What the leader has last concluded about the members.
@@ -92,7 +92,7 @@ impl StoreCore {
             counters: Counters::default(),
             data_dir,
             disk,
-            quota_bytes: config.quota_bytes,
+            quota_bytes: config.quota_bytes.into(),
             memory: Arc::clone(&config.memory),
             hashes,
             findings: watch::Sender::default(),
@@ -139,11 +139,12 @@ impl StoreCore {
     /// The quota, as far as this member's disk has room for it, and how to raise it.
     pub(crate) fn effective_quota(&self) -> (u64, &'static str) {
         let disk_bytes = self.disk.budget().state_bytes();
-        if disk_bytes < self.quota_bytes {
+        let quota_bytes = self.quota_bytes.load(Ordering::Relaxed);
+        if disk_bytes < quota_bytes {
             let remedy = "enlarge the disks of the masters, which limit the quota";
             return (disk_bytes, remedy);
         }
-        (self.quota_bytes, "raise store.quota in the ClusterConfig")
+        (quota_bytes, "raise store.quota in the ClusterConfig")
     }
 
     /// See [`Store::growth_refusal`](crate::Store::growth_refusal).

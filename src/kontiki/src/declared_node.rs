@@ -25,6 +25,7 @@ use kontiki_installation::{
 };
 use kontiki_pki::{ClusterKeys, RevocationList, ca};
 use kontiki_updater::{Applied, NodeState};
+use tokio::sync::watch;
 
 use documents::Documents;
 
@@ -35,7 +36,10 @@ pub(crate) struct DeclaredNode {
     pub(crate) role: MachineRole,
     /// Set as soon as the watchdog may run.
     pub(crate) guard: OnceLock<Guard>,
+    /// As of the start.
     pub(crate) config: KontikiConfig,
+    /// With the later changes that need no restart.
+    pub(crate) live_config: watch::Sender<KontikiConfig>,
     pub(crate) state: Arc<NodeState>,
     pub(crate) revocations: RevocationList,
     pub(crate) recent_clients: Arc<RecentClients>,
@@ -123,6 +127,7 @@ impl DeclaredNode {
             started_with: applied,
             role,
             guard: OnceLock::new(),
+            live_config: watch::Sender::new(config.clone()),
             config,
             revocations,
             local,
@@ -172,8 +177,11 @@ impl DeclaredNode {
             tracing::error!(%error, "the log level stays");
         }
         match resolve(&self.local, Some(&applied), &self.host) {
-            Ok(config) => publish_settings(&config, self.role),
-            Err(error) => tracing::warn!("`kontiki config show` keeps the old settings: {error:#}"),
+            Ok(config) => {
+                publish_settings(&config, self.role);
+                self.live_config.send_replace(config);
+            }
+            Err(error) => tracing::error!("the old settings stay: {error:#}"),
         }
     }
 

@@ -366,6 +366,7 @@ async fn start_components(
         tasks,
     );
     operator.connect(&api, snapshots.clone());
+    follow_live_settings(node, store.clone(), snapshots.clone(), tasks);
     let monitor = Monitor {
         name: config.node.name.clone(),
         memory: opened.memory,
@@ -389,7 +390,7 @@ async fn start_components(
         informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
         members: Arc::new(RaftMembers(store.clone())),
         loops: control_loops(
-            config,
+            node,
             documents.scheduler,
             &cluster_keys,
             &apiserver,
@@ -482,18 +483,38 @@ fn masters_of(store: &Arc<RaftStore>) -> FindMasters {
     })
 }
 
+/// Passes on the settings that change without a restart.
+fn follow_live_settings(
+    node: &DeclaredNode,
+    store: Arc<RaftStore>,
+    snapshots: Arc<schedule::SnapshotSchedule>,
+    tasks: &Tasks,
+) {
+    let mut live = node.live_config.subscribe();
+    live.mark_changed();
+    tasks.spawn_until_cancelled("live settings", async move {
+        while live.changed().await.is_ok() {
+            let config = live.borrow_and_update();
+            store.set_quota(config.store.quota.0.unsigned_abs());
+            snapshots.configure(config.snapshots());
+        }
+        std::future::pending::<()>().await;
+    });
+}
+
 /// The configuration of scheduler and controllers; `None` with `--controllers=''`.
 ///
 /// # Errors
 /// The cluster's CA is not usable.
 fn control_loops(
-    config: &KontikiConfig,
+    node: &DeclaredNode,
     scheduler: kontiki_scheduler::SchedulerConfig,
     keys: &ClusterKeys,
     apiserver: &Arc<RunningApiServer>,
     store: &Arc<RaftStore>,
     instances: Option<Arc<CloudWorkers>>,
 ) -> Result<Option<ControlLoops>> {
+    let config = &node.config;
     if config.controllers.is_empty() {
         return Ok(None);
     }
@@ -508,6 +529,7 @@ fn control_loops(
             root_ca_pem: keys.trust().ca_pem,
             signing_ca: Some(Arc::new(keys.ca()?)),
             cluster_signing_duration: config.authentication.signing_duration,
+            revocations: node.revocations.clone(),
             token_signer: Some(token_signer),
             is_instance_deleted: instances.map(deleted_instances_of),
             apiserver_alt_names: apiserver_names(config),

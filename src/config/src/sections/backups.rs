@@ -21,21 +21,21 @@ crate::settings! {
     #[section("backups", Masters)]
     pub struct BackupSettings {
         /// Interval between snapshots of the state; 0s to disable them
-        #[setting(Cluster, Restart)]
+        #[setting(Cluster, Live)]
         pub interval: Duration = "12h",
         /// Number of the newest scheduled snapshots to keep, beside one for each of the last 6
         /// hours and 7 days
-        #[setting(Cluster, Restart, range(1, 4_294_967_295))]
+        #[setting(Cluster, Live, range(1, 4_294_967_295))]
         pub retention: u32 = "5",
         /// Destination of snapshots: a directory, or s3://BUCKET/PREFIX
-        #[setting(Cluster, Restart, computed("snapshots in the data directory"),
+        #[setting(Cluster, Live, computed("snapshots in the data directory"),
             form(forms::destination), flag(Some(directory_or_url)), shown_as("DIR|URL"))]
         pub destination: String,
         /// URL of the S3-compatible service, as in `https://HOST:9000`
-        #[setting(Cluster, Restart, computed("Amazon S3"), form(forms::url), shown_as("URL"))]
+        #[setting(Cluster, Live, computed("Amazon S3"), form(forms::url), shown_as("URL"))]
         pub s3_endpoint: Option<String>,
         /// Region of the S3-compatible service
-        #[setting(Cluster, Restart, computed("us-east-1"), shown_as("NAME"))]
+        #[setting(Cluster, Live, computed("us-east-1"), shown_as("NAME"))]
         pub s3_region: Option<String>,
         /// Secret in kube-system with the access key ID as username and the secret access key as
         /// password

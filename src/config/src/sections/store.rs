@@ -26,7 +26,7 @@ crate::settings! {
         #[setting(Cluster, Restart)]
         pub election_timeout_max: Duration = "5s",
         /// Size of the store above which new objects are refused, at least 8Mi
-        #[setting(Cluster, Restart)]
+        #[setting(Cluster, Live)]
         pub quota: Size = "4Gi",
     }
 }

@@ -253,7 +253,7 @@ impl RunningNode for ReportingNode {
         report.backup = Some(BackupReport {
             snapshot: snapshots.newest.as_ref().map(ToString::to_string),
             time: snapshots.newest.map(|name| name.time),
-            interval_seconds: node.config.backups.interval.as_secs(),
+            interval_seconds: node.live_config.borrow().backups.interval.as_secs(),
             problem: snapshots.problem,
         });
     }

@@ -175,7 +175,7 @@ pub enum Lifetime {
 
 /// Takes the snapshots of a master.
 pub struct SnapshotSchedule {
-    config: SnapshotConfig,
+    config: watch::Sender<SnapshotConfig>,
     source: Arc<SnapshotSource>,
     metrics: SnapshotMetrics,
     events: NodeEvents,
@@ -194,7 +194,7 @@ pub fn start(
     tasks: &Tasks,
 ) -> Arc<SnapshotSchedule> {
     let schedule = Arc::new(SnapshotSchedule {
-        config: config.clone(),
+        config: watch::Sender::new(config.clone()),
         source,
         metrics: SnapshotMetrics::new(metrics),
         events,
@@ -204,12 +204,7 @@ pub fn start(
     if let Err(error) = trial::clean_up(&config.trial_dir) {
         schedule.report_failure(&error);
     }
-    match config.interval {
-        Some(interval) => {
-            tasks.spawn_until_cancelled("snapshots", schedule.clone().run(interval, leadership));
-        }
-        None => tracing::info!("no snapshots are scheduled: their interval is 0"),
-    }
+    tasks.spawn_until_cancelled("snapshots", schedule.clone().follow_config(leadership));
     schedule
 }
 
@@ -219,20 +214,47 @@ impl SnapshotSchedule {
         self.status.lock().clone()
     }
 
+    /// Replaces the settings. A snapshot that is being taken is completed.
+    pub fn configure(&self, new: SnapshotConfig) {
+        (self.config).send_if_modified(|old| std::mem::replace(old, new) != *old);
+    }
+
+    fn config(&self) -> SnapshotConfig {
+        self.config.borrow().clone()
+    }
+
     /// Takes a snapshot now, as the schedule does.
     ///
     /// # Errors
     /// It cannot be written, or is not whole.
     pub async fn take_now(&self, lifetime: Lifetime) -> Result<SnapshotName> {
-        let destination = self.config.open_destination()?;
+        let destination = self.config().open_destination()?;
         self.take_into_destination(&destination, lifetime).await
     }
 
-    async fn run(self: Arc<Self>, interval: Duration, mut leadership: watch::Receiver<Leadership>) {
+    async fn follow_config(self: Arc<Self>, leadership: watch::Receiver<Leadership>) {
+        let mut configs = self.config.subscribe();
+        loop {
+            let interval = configs.borrow_and_update().interval;
+            if interval.is_none() {
+                tracing::info!("no snapshots are scheduled: their interval is 0");
+            }
+            let changed = async {
+                let _sender_is_in_self = configs.changed().await;
+                self.turn.lock().await
+            };
+            tokio::select! {
+                _turn = changed => *self.status.lock() = SnapshotStatus::default(),
+                () = self.run(interval.unwrap_or_default(), leadership.clone()), if interval.is_some() => return,
+            }
+        }
+    }
+
+    async fn run(&self, interval: Duration, mut leadership: watch::Receiver<Leadership>) {
         let mut not_before = Instant::now() + START_DELAY.min(interval);
         // A restored or joined master may get the credentials for the cluster's bucket later.
         let destination = loop {
-            match self.config.open_destination() {
+            match self.config().open_destination() {
                 Ok(destination) => break destination,
                 Err(error) => self.fall_back(&error, interval).await,
             }
@@ -294,7 +316,7 @@ impl SnapshotSchedule {
         self.report_failure(error);
         // After a failure of the retention, the snapshot is in the destination.
         let is_missing = !matches!(error, SnapshotError::Retention(_));
-        let Some(local) = self.config.fallback().filter(|_| is_missing) else {
+        let Some(local) = self.config().fallback().filter(|_| is_missing) else {
             return;
         };
         let take = async {
@@ -333,12 +355,12 @@ impl SnapshotSchedule {
     async fn make_room(&self, destination: &BackupDestination) -> Result<()> {
         let dir = PathBuf::from(destination.to_string());
         let is_full =
-            || takes_room_of_store(&dir, &self.config.trial_dir, self.source.state_bytes());
+            || takes_room_of_store(&dir, &self.config().trial_dir, self.source.state_bytes());
         if !destination.is_local() || !is_full() {
             return Ok(());
         }
         let (entries, cluster) = (destination.list().await?, self.source.cluster_id());
-        for old in retention::beyond_newest(&entries, cluster, self.config.retention) {
+        for old in retention::beyond_newest(&entries, cluster, self.config().retention) {
             destination.delete(&old).await?;
             tracing::warn!(name = %old, "an old snapshot was removed, as its disk is full");
             if !is_full() {
@@ -413,7 +435,8 @@ impl SnapshotSchedule {
         summary: &BackupSummary,
         keys: RecoveryKeys,
     ) -> (usize, Option<String>) {
-        let (dir, retention) = (&self.config.trial_dir, self.config.retention);
+        let config = self.config();
+        let (dir, retention) = (&config.trial_dir, config.retention);
         let report = |problem: String| {
             let message = format!("the snapshot {name} is whole, but {problem}");
             tracing::warn!("{message}");
@@ -450,7 +473,7 @@ impl SnapshotSchedule {
     }
 
     fn report_failure(&self, error: &SnapshotError) {
-        let (error, destination) = (error_chain(error), &self.config.destination);
+        let (error, destination) = (error_chain(error), &self.config().destination);
         let message = format!("a scheduled snapshot to {destination} failed: {error}");
         self.metrics.failures.inc();
         self.status.lock().problem = Some(message.clone());
