@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+pub use crate::types::PAGE_BYTES_MAX;
 use crate::{Op, StoreError, Txn};
 
 /// Bytes of a key.
@@ -15,8 +16,6 @@ pub const TXN_OPS_MAX: usize = 1024;
 pub const TXN_PRECONDITIONS_MAX: usize = 1024;
 /// Bytes of all keys and values in a transaction.
 pub const TXN_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Bytes of values after which a page of keys or changes ends.
-pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The longest time to live.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 

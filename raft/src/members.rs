@@ -52,7 +52,7 @@ impl From<Member> for EncodedMember {
         }: Member,
     ) -> EncodedMember {
         match key_pin {
-            Some(pin) => EncodedMember(format!("{name} {pin}"), address),
+            Some(pin) => EncodedMember([name, pin].join(" "), address),
             None => EncodedMember(name, address),
         }
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::PAGE_BYTES_MAX;
+/// Bytes of values after which a page of keys or changes ends.
+pub const PAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// A version of the whole store. Every transaction that changes something gets the next revision,
 /// so revisions have no gaps.

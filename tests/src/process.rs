@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_api::KubernetesVersion;
+use kontiki_base::testing::Wait;
 use kontiki_host::cgroups::{CgroupLimits, Cgroups, KernelCgroups};
-
-use crate::wait;
 
 /// Lines of a log that are shown after a failure.
 const LOG_LINES: usize = 40;
@@ -28,7 +27,7 @@ pub const RESET: [&str; 2] = ["reset", "--yes"];
 pub fn kill_pods(cgroup_root: &str) {
     let (cgroups, group) = (KernelCgroups::default(), format!("{cgroup_root}/kubepods"));
     let remove = || cgroups.remove(&group);
-    let wait = kontiki_base::testing::Wait::at_most(Duration::from_secs(10));
+    let wait = Wait::at_most(Duration::from_secs(10));
     // The clean-up reports what is left.
     let _left = wait.try_until_blocking("the pods are killed", remove);
 }
@@ -214,9 +213,10 @@ impl MemoryLimit {
 
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
-        let remove = || Ok(KernelCgroups::default().remove(&self.group)?);
-        let removed = wait::until("the cgroup is empty", Duration::from_secs(20), remove);
-        check_clean_up(removed.map(|()| String::new()));
+        let remove = || anyhow::Ok(KernelCgroups::default().remove(&self.group)?);
+        let wait = Wait::at_most(Duration::from_secs(20));
+        let removed = wait.try_until_blocking("the cgroup is empty", remove);
+        check_clean_up(removed.map(|()| String::new()).map_err(Into::into));
     }
 }
 

@@ -290,8 +290,8 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Whether its objects hold data that the server does not act on. The cache reads large ones from
-    /// the store, as it does large custom resources.
+    /// Whether its objects hold data that the server does not act on. The cache reads large ones
+    /// from the store, as it does large custom resources.
     fn carries_data(&self) -> bool {
         false
     }

@@ -23,7 +23,8 @@ use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, EventRecorder, PatchKind};
 
 use crate::certificates;
-use crate::plan::{GatewayObjectChange, PlanOptions};
+use crate::change::GatewayObjectChange;
+use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
 use addresses::GatewayAddresses;

@@ -127,7 +127,7 @@ impl PlanObserver for NodeObserver {
         let started = tokio::time::Instant::now();
         let config = update.plan.config();
         let ports: Vec<SocketPort> = config.listeners.keys().copied().collect();
-        let keys = Some(update.touched.config).filter(|_| self.is_applied);
+        let keys = self.is_applied.then_some(update.touched.config);
         let part = keys
             .as_ref()
             .map_or_else(|| config.clone(), |keys| config.part(keys));

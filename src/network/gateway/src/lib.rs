@@ -20,6 +20,7 @@
 pub mod backends;
 pub mod budget;
 pub mod certificates;
+mod change;
 pub mod config;
 mod controllers;
 mod gateway;

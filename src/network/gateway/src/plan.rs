@@ -32,13 +32,13 @@ use kontiki_base::budget::NamespaceBudgets;
 
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
+use crate::change::{GatewayObjectChange, ParentId, RouteId};
 use crate::config::{
     ConfigKeys, GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort,
     TlsCertificate,
 };
 use crate::gateway_api::backend_tls;
-use crate::gateway_api::listeners::ParentId;
-use crate::gateway_api::state::{GatewayState, RouteId, covering_wildcards};
+use crate::gateway_api::state::{GatewayState, covering_wildcards};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressPlan};
 use crate::objects::GatewayObjects;
@@ -46,41 +46,6 @@ use crate::ownership::NOT_OWNER_REASON;
 use crate::problem::Problem;
 use crate::views::{EndpointSliceView, ObjectName, ReferencedObjectState};
 use dependents::Dependents;
-
-/// A changed object.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GatewayObjectChange {
-    /// An IngressClass.
-    IngressClasses,
-    /// An Ingress.
-    Ingress(ObjectName),
-    /// A Service.
-    Service(ObjectName),
-    /// EndpointSlices of this Service.
-    Endpoints(ObjectName),
-    /// A Secret.
-    Secret(ObjectName),
-    /// A GatewayClass. All objects of the Gateway API are read again.
-    GatewayClasses,
-    /// A Gateway, its Service, or a ListenerSet.
-    Parent(ParentId),
-    /// Only the status of a Gateway or a ListenerSet.
-    ParentStatus(ParentId),
-    /// A ReferenceGrant in this namespace.
-    Grants(String),
-    /// A Namespace or its labels.
-    Namespace(String),
-    /// A BackendTLSPolicy.
-    TlsPolicy(ObjectName),
-    /// A ConfigMap with CA certificates.
-    ConfigMap(ObjectName),
-    /// A route of the Gateway API.
-    Route(RouteId),
-    /// A Node. The configuration does not depend on Nodes, but the status of objects does.
-    Nodes,
-    /// Time has passed: certificates may have expired.
-    TimeElapsed,
-}
 
 /// The objects whose status or problems updates may have changed, and the parts of the
 /// configuration that they have set or removed.
@@ -170,8 +135,8 @@ impl GatewayPlan {
         &self.config
     }
 
-    /// The Secrets and ConfigMaps that may have gained or lost their users since the last call, each
-    /// with whether it has any.
+    /// The Secrets and ConfigMaps that may have gained or lost their users since the last call,
+    /// each with whether it has any.
     pub fn take_references(&mut self) -> Vec<(GatewayObjectChange, bool)> {
         let changed = std::mem::take(&mut self.references).into_iter();
         let with_use = changed.map(|object| (object.clone(), self.refers_to(&object)));

@@ -17,15 +17,15 @@ use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{ChangeTracker, Informer, InformerEvent, Selection, View};
 
+use crate::change::{GatewayObjectChange, ParentKind};
 use crate::gateway_api;
 use crate::gateway_api::gateways::gateway_of;
-use crate::gateway_api::listeners::ParentKind;
 use crate::ingress::class::ServedClasses;
 use crate::node;
 use crate::views::service_of;
 
 use crate::objects::GatewayObjects;
-use crate::plan::{GatewayObjectChange, GatewayPlan, PlanOptions, Touched};
+use crate::plan::{GatewayPlan, PlanOptions, Touched};
 use crate::referenced_objects::ReferencedObjects;
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,

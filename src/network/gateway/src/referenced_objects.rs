@@ -10,7 +10,7 @@ use kontiki_api::Resource;
 use kontiki_base::{Tasks, error_chain};
 use kontiki_reconcile::{Api, ChangeTracker, Client, Informer, Selection};
 
-use crate::plan::GatewayObjectChange;
+use crate::change::GatewayObjectChange;
 use crate::views::{ObjectName, ReferencedObjectState, SecretOrConfigMapView};
 
 /// The maximum number of watched objects; the API server allows 1,000 streams per connection.

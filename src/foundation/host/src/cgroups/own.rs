@@ -56,7 +56,7 @@ impl KernelCgroups {
     }
 }
 
-/// `groups` is the text of `/proc/self/cgroup`. A container may see only its own group, as the root.
+/// `groups` is the text of `/proc/self/cgroup`. A container may see its own group as the root.
 fn memory_limit(root: &Path, is_unified: bool, groups: &str) -> Option<u64> {
     let (root, controller, file) = match is_unified {
         true => (root.to_owned(), "", "memory.max"),

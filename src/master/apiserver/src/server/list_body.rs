@@ -41,8 +41,8 @@ pub(crate) struct ListBody {
     tail: Option<&'static [u8]>,
     /// The uncompressed bytes that are still to be sent, if that is known.
     bytes_remaining: Option<usize>,
-    /// The size of the objects that may still be read in this turn; `None` if all are in memory, and
-    /// are only copied.
+    /// The size of the objects that may still be read in this turn; `None` if all are in memory,
+    /// and are only copied.
     turn_bytes_left: Option<usize>,
     gzip: Option<GzEncoder<Vec<u8>>>,
     /// The seats of the request, until the list is sent.

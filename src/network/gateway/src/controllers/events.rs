@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use kontiki_api::{ObjectMeta, Resource};
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
-use crate::gateway_api::listeners::{ParentId, ParentKind};
+use crate::change::{ParentId, ParentKind};
 use crate::gateway_api::{gateways, listener_sets, route_resource};
 use crate::objects::GatewayObjects;
 use crate::plan::GatewayPlan;

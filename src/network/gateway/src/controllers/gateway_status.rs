@@ -18,14 +18,15 @@ use serde::Serialize;
 use super::addresses::GatewayAddresses;
 use super::gateway_services::GatewayServices;
 use super::patch_status;
+use crate::change::{GatewayObjectChange as Change, ParentId, ParentKind};
 use crate::gateway_api::condition::{Condition, conditions_to_json, replace_own_statuses};
 use crate::gateway_api::gateways::{ServedGateway, gateway_of, own_service};
-use crate::gateway_api::listeners::{Listener, ParentId, ParentKind};
+use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
 use crate::gateway_api::{self, GROUP, backend_tls, backend_tls_policies, gateways, listener_sets};
 use crate::node::NodeGatewayAddress;
 use crate::objects::GatewayObjects;
-use crate::plan::{GatewayObjectChange as Change, GatewayPlan};
+use crate::plan::GatewayPlan;
 use crate::plan_updater::{CachedObjects, PlanUpdate};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
@@ -78,10 +79,10 @@ impl GatewayStatusWriter {
         for change in update.changes {
             match change {
                 Change::Nodes | Change::GatewayClasses | Change::TimeElapsed => {
-                    are_nodes_changed = true
+                    are_nodes_changed = true;
                 }
                 Change::Endpoints(name) => {
-                    gateways.extend(objects.service(name).and_then(|s| gateway_of(&s)))
+                    gateways.extend(objects.service(name).and_then(|s| gateway_of(&s)));
                 }
                 _ => {}
             }

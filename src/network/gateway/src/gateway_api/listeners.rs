@@ -17,6 +17,7 @@ use super::condition::Condition;
 use super::gateways::{ServedGateway, node_port, own_service};
 use super::references::{CertificateResolver, ReferencedNames, unresolved};
 use crate::budget::{LISTENER_TLS_BYTES_MAX, NAMESPACE_LISTENERS_MAX};
+use crate::change::{ParentId, ParentKind};
 use crate::config::{ListenerProtocol, ProxyListener, SocketPort, TlsTermination};
 use crate::objects::GatewayObjects;
 use crate::views::ObjectName;
@@ -37,17 +38,6 @@ pub enum ListenerMode {
     Tcp,
     Udp,
 }
-
-/// The kind of an object with listeners.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the names are the API's")]
-pub enum ParentKind {
-    Gateway,
-    ListenerSet,
-}
-
-/// Kind and name of an object with listeners.
-pub type ParentId = (ParentKind, ObjectName);
 
 /// The namespaces from which a listener accepts routes, or a Gateway accepts ListenerSets.
 #[derive(Clone, Debug, PartialEq)]

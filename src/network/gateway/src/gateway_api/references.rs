@@ -8,9 +8,9 @@ use jiff::Timestamp;
 use super::GROUP;
 use super::condition::Condition;
 use crate::certificates::NamedCertificate;
+use crate::change::GatewayObjectChange;
 use crate::config::TlsCertificate;
 use crate::objects::GatewayObjects;
-use crate::plan::GatewayObjectChange;
 use crate::views::gateway_api::Reference;
 use crate::views::{ObjectName, ReferencedObjectState};
 

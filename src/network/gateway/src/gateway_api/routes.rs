@@ -9,12 +9,13 @@ use kontiki_json::Value;
 use serde::Deserialize;
 
 use super::condition::{Condition, replace_own_statuses};
-use super::listeners::{Listener, ListenerMode, Listeners, ParentId, ParentKind};
+use super::listeners::{Listener, ListenerMode, Listeners};
 use super::restrictions::refusals;
 use super::rules::{RouteRules, RuleTranslator};
 use super::{GROUP, hostname_intersection};
 use crate::backends::BackendRef;
 use crate::budget;
+use crate::change::{ParentId, ParentKind};
 use crate::config::TlsTermination;
 use crate::objects::GatewayObjects;
 use crate::problem::Problem;

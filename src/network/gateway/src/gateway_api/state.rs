@@ -4,17 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::hostname_covers;
-use super::listeners::{Listener, ListenerMode, Listeners, ParentId};
+use super::listeners::{Listener, ListenerMode, Listeners};
 use super::routes::{RouteAttachment, RoutePlan};
 use super::rules::RouteRules;
+use crate::change::{ParentId, RouteId};
 use crate::config::{ProxyListener, SocketPort, TlsMode, WeightedBackend};
 use crate::ownership::{HostClaim, HostOwners};
 use crate::precedence::RankedRoute;
 use crate::views::ObjectName;
 use crate::views::gateway_api::RouteKind;
-
-/// Kind and name of a route.
-pub type RouteId = (RouteKind, ObjectName);
 
 /// The TLS mode and routes that the listeners of a port serve for a hostname.
 #[derive(Clone, Debug, Default, PartialEq)]

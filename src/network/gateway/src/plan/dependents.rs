@@ -1,8 +1,7 @@
 //! [`Dependents`]: which objects a change affects. No I/O.
 
+use crate::change::GatewayObjectChange;
 use std::collections::{BTreeMap, BTreeSet};
-
-use super::GatewayObjectChange;
 
 /// For each object, by its key `K`, the changes after which it has to be planned again.
 #[derive(Debug)]

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 
-use super::{GatewayObjectChange as Change, GatewayPlan, created_at};
-use crate::gateway_api::listeners::{Listeners, ParentKind};
+use super::{GatewayPlan, created_at};
+use crate::change::{GatewayObjectChange as Change, ParentKind, RouteId};
+use crate::gateway_api::listeners::Listeners;
 use crate::gateway_api::routes::{self, RoutePlan};
-use crate::gateway_api::state::{GatewayState, RouteId};
+use crate::gateway_api::state::GatewayState;
 use crate::objects::GatewayObjects;
 use crate::problem::Problem;
 use crate::views::ObjectName;

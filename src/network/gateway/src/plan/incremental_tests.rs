@@ -7,9 +7,9 @@ use rand::{RngExt, SeedableRng};
 use super::fake::{FakeObjects, ca, now, service_with_slice, tls_secret};
 use super::gateway_tests::class_and_gateway;
 use super::*;
+use crate::change::ParentKind;
 use crate::config::ConfigUpdate;
 use crate::gateway_api::GROUP;
-use crate::gateway_api::listeners::ParentKind;
 use crate::views::gateway_api::RouteKind;
 
 const NAMESPACES: [&str; 2] = ["shop", "bank"];

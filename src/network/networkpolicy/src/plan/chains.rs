@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::rules::{ChainSpec, RULES_MAX};
 use super::table::{ClusterPods, PolicyTable};
-use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy};
+use crate::policy::{Direction, MergedRules, NodeAddresses, ParsedNetworkPolicy, TrafficRule};
 
 /// The most policies of a pod without segments, and the mean length of a segment.
 const SEGMENT_POLICIES: usize = 32;
@@ -76,7 +76,7 @@ impl PodChains {
         let mut restricting = Vec::new();
         for policy in selecting {
             match policy.1.rules(context.direction) {
-                Some(rules) if rules.iter().any(|rule| rule.allows_all()) => return None,
+                Some(rules) if rules.iter().any(TrafficRule::allows_all) => return None,
                 Some(_) => restricting.push(policy),
                 None => {}
             }
