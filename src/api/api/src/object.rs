@@ -67,12 +67,17 @@ pub fn uid(value: &Value) -> &str {
 
 /// A time in the format of `metav1.Time`: RFC 3339 with seconds, in UTC.
 pub fn time_text(t: jiff::Timestamp) -> String {
-    t.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    rfc3339(t, 0)
+}
+
+fn rfc3339(t: jiff::Timestamp, digits: u8) -> String {
+    let printer = jiff::fmt::temporal::DateTimePrinter::new();
+    printer.precision(Some(digits)).timestamp_to_string(&t)
 }
 
 /// A time in the format of `metav1.MicroTime`: RFC 3339 with microseconds, in UTC.
 pub fn micro_time_text(t: jiff::Timestamp) -> String {
-    t.strftime("%Y-%m-%dT%H:%M:%S.%6fZ").to_string()
+    rfc3339(t, 6)
 }
 
 /// Parses an RFC 3339 time into the date and time in UTC. Unlike a `Timestamp`, that can be

@@ -182,7 +182,7 @@ fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
     } else {
-        format!("{group}/{version}")
+        [group, "/", version].concat()
     }
 }
 

@@ -103,6 +103,17 @@ fn string_end(text: &[u8], mut from: usize) -> Option<(usize, bool)> {
     }
 }
 
+/// For a short name, `from_utf8` takes four times as long as the test for ASCII.
+#[inline]
+#[allow(unsafe_code, reason = "no safe function turns ASCII into a str")]
+fn as_text(bytes: &[u8]) -> Option<&str> {
+    if bytes.is_ascii() {
+        // SAFETY: ASCII is valid UTF-8.
+        return Some(unsafe { std::str::from_utf8_unchecked(bytes) });
+    }
+    std::str::from_utf8(bytes).ok()
+}
+
 fn find_objects(text: &[u8]) -> Result<Vec<Span>, Malformed> {
     /// An open object (with its number) or list, and the depth of its deepest child so far.
     type Open = (Option<usize>, u32);
@@ -186,8 +197,8 @@ impl Iterator for Tokens<'_> {
             b'"' => {
                 let (end, has_escapes) = string_end(self.text, self.position)?;
                 self.position = end;
-                Token::String(match std::str::from_utf8(&self.text[start + 1..end - 1]) {
-                    Ok(plain) if !has_escapes => plain.to_owned(),
+                Token::String(match as_text(&self.text[start + 1..end - 1]) {
+                    Some(plain) if !has_escapes => plain.to_owned(),
                     _ => serde_json::from_slice(&self.text[start..end]).ok()?,
                 })
             }

@@ -55,14 +55,14 @@ pub fn namespaced_name(namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         name.to_owned()
     } else {
-        format!("{namespace}/{name}")
+        [namespace, "/", name].concat()
     }
 }
 
 /// The key of an object.
 pub fn object(prefix: &str, namespace: &str, name: &str) -> Bytes {
     let slash = if namespace.is_empty() { "" } else { "/" };
-    Bytes::from(format!("{prefix}{namespace}{slash}{name}"))
+    Bytes::from([prefix, namespace, slash, name].concat())
 }
 
 /// Splits a key into the prefix of the resource and the rest.

@@ -4,10 +4,11 @@
 //! permission takes effect at once. Bindings are indexed by namespace and subject, so a request
 //! costs a few lookups however many bindings there are.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
+use foldhash::HashMap;
 use kontiki_api::object;
 use kontiki_api::user::UserInfo;
 use kontiki_cost::RwLock;

@@ -232,13 +232,19 @@ impl Segments<'_> {
             return Ok(None);
         }
         let next = self.remaining.strip_prefix('/').map(|rest| {
-            let (part, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            let length = rest.bytes().position(|byte| byte == b'/');
+            let (part, rest) = rest.split_at(length.unwrap_or(rest.len()));
             self.remaining = rest;
-            percent_decode_str(part).decode_utf8_lossy().into_owned()
+            if !part.as_bytes().contains(&b'%') {
+                return Some(part.to_owned());
+            }
+            let decoded = percent_decode_str(part).decode_utf8_lossy();
+            (!decoded.contains('/')).then(|| decoded.into_owned())
         });
-        let is_unambiguous =
-            |part: &String| !matches!(&**part, "" | "." | "..") && !part.contains('/');
-        match next.filter(is_unambiguous) {
+        match next
+            .flatten()
+            .filter(|part| !matches!(&**part, "" | "." | ".."))
+        {
             Some(part) => Ok(Some(part)),
             None => Err(ApiError::bad_request(format!(
                 "the path {:?} is ambiguous: a segment is empty, \".\" or \"..\", or contains a slash",
