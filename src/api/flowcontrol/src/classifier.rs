@@ -16,23 +16,23 @@ impl Classifier {
     /// Creates a classifier. FlowSchemas whose priority level does not exist are omitted, and
     /// missing mandatory ones are added.
     pub fn new(
-        schemas: impl IntoIterator<Item = FlowSchema>,
+        schemas: impl IntoIterator<Item = impl Into<Arc<FlowSchema>>>,
         levels: &[PriorityLevel],
     ) -> Classifier {
         let level_names = levels.iter().map(|l| &*l.name);
         let level_names: BTreeSet<&str> = level_names.chain([EXEMPT, CATCH_ALL]).collect();
-        let schemas = schemas.into_iter();
-        let mut schemas: Vec<FlowSchema> = schemas
+        let schemas = schemas.into_iter().map(Into::into);
+        let mut schemas: Vec<Arc<FlowSchema>> = schemas
             .filter(|s| level_names.contains(&*s.level_name))
             .collect();
         for name in [EXEMPT, CATCH_ALL] {
             if !schemas.iter().any(|s| &*s.name == name) {
                 let object = defaults::mandatory_object(FLOW_SCHEMAS, name);
-                schemas.push(FlowSchema::new(&object.expect("it is mandatory")));
+                schemas.push(FlowSchema::new(&object.expect("it is mandatory")).into());
             }
         }
         schemas.sort_by(|a, b| (a.precedence, &a.name).cmp(&(b.precedence, &b.name)));
-        Classifier(schemas.into_iter().map(Arc::new).collect())
+        Classifier(schemas)
     }
 
     /// The FlowSchemas in order.

@@ -210,6 +210,11 @@ pub(crate) fn has_level(name: &str) -> bool {
     name == EXEMPT || LEVELS.iter().any(|l| l.0 == name)
 }
 
+/// Whether a default FlowSchema has this name.
+pub fn has_schema(name: &str) -> bool {
+    SCHEMAS.iter().any(|s| s.0 == name)
+}
+
 /// Adds the mandatory levels that are missing.
 pub(crate) fn with_mandatory_levels(mut configured: Vec<PriorityLevel>) -> Vec<PriorityLevel> {
     let mandatory = levels().into_iter();

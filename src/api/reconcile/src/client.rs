@@ -136,22 +136,33 @@ impl Client {
     ///
     /// # Errors
     /// The API refuses the call, or cannot be reached.
-    pub async fn list<T: DeserializeOwned>(
+    pub async fn list<T: DeserializeOwned + Send>(
+        &self,
+        resource: &'static Resource,
+        params: ListParams,
+    ) -> Result<Vec<T>, CallError> {
+        let mut out = Vec::new();
+        let mut push = |item: &[u8]| out.extend(decode(resource, item).ok());
+        self.visit(resource, params, &mut push).await?;
+        Ok(out)
+    }
+
+    /// Calls `visit` with the JSON of each object of a list. One page is in memory at a time.
+    ///
+    /// # Errors
+    /// The API refuses the call, or cannot be reached.
+    pub async fn visit(
         &self,
         resource: &'static Resource,
         mut params: ListParams,
-    ) -> Result<Vec<T>, CallError> {
+        visit: &mut (dyn FnMut(&[u8]) + Send),
+    ) -> Result<(), CallError> {
         params.limit = LIST_PAGE_OBJECTS;
-        let mut out = Vec::new();
         loop {
             let page = self.api.list(resource, params.clone()).await?;
-            out.extend(
-                page.items
-                    .iter()
-                    .filter_map(|item| decode(resource, item).ok()),
-            );
+            page.items.iter().for_each(|item| visit(item));
             if page.continue_token.is_empty() {
-                return Ok(out);
+                return Ok(());
             }
             params.continue_token = page.continue_token;
         }

@@ -14,6 +14,7 @@ mod pod_index;
 // Limits how often a workload with many pods is reconciled.
 mod reconcile_throttle;
 mod revision_history;
+mod selector_index;
 pub(crate) mod workload_conditions;
 
 pub(crate) use active_pods::sort_for_deletion;
@@ -29,6 +30,7 @@ pub(crate) use pod_index::{
 };
 pub(crate) use reconcile_throttle::ReconcileThrottle;
 pub(crate) use revision_history::RevisionHistory;
+pub(crate) use selector_index::{add_selector_indexer, possibly_selecting};
 
 /// The maximum number of pods that one reconciliation of a ReplicaSet creates or deletes, or one of
 /// a StatefulSet creates (upstream's `BurstReplicas`).

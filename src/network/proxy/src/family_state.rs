@@ -67,17 +67,22 @@ impl FamilyState {
     /// Sets up the link of the Service addresses with exactly the addresses of this node and of its
     /// load balancers. Returns false on failure.
     pub(crate) async fn ensure_service_interface(&self) -> bool {
-        let (links, announced) = (&*self.host.links, self.load_balancer_ips.desired());
-        let ips: BTreeSet<IpAddr> = self.local_vips.union(&announced).copied().collect();
+        let announced = self.load_balancer_ips.desired();
+        self.assign(&announced, &announced).await
+    }
+
+    /// As [`FamilyState::ensure_service_interface`], if the link has all `announced` addresses but
+    /// the `missing` ones.
+    async fn assign(&self, announced: &BTreeSet<IpAddr>, missing: &BTreeSet<IpAddr>) -> bool {
+        let (links, range) = (&*self.host.links, self.service_range);
         let update = async {
-            service_interface::ensure(&self.host, self.service_range, &ips).await?;
-            service_interface::assign_ipv6_to_node_link(
-                links,
-                self.service_range.node_ip,
-                &announced,
-            )
-            .await?;
-            let keep = |ip: IpAddr| ip.family() != self.family() || ips.contains(&ip);
+            service_interface::ensure(&self.host, range, &(&self.local_vips | missing)).await?;
+            service_interface::assign_ipv6_to_node_link(links, range.node_ip, missing).await?;
+            let keep = |ip: IpAddr| {
+                ip.family() != self.family()
+                    || self.local_vips.contains(&ip)
+                    || announced.contains(&ip)
+            };
             Ok::<(), ProxyError>(service_interface::retain(links, keep).await?)
         };
         let result = update.await;
@@ -105,11 +110,15 @@ impl FamilyState {
             );
             return;
         }
-        if !self.ensure_service_interface().await {
+        let new = &ips - &self.load_balancer_ips.assigned;
+        if !self.assign(&ips, if is_synced { &new } else { &ips }).await {
+            // Some may have been removed before the failure.
+            self.load_balancer_ips
+                .assigned
+                .retain(|ip| ips.contains(ip));
             return;
         }
-        let new = ips.difference(&self.load_balancer_ips.assigned);
-        let new: Vec<_> = new.copied().collect();
+        let new = Vec::from_iter(new);
         if !new.is_empty()
             && let Err(e) =
                 load_balancer_ips::announce(&self.host, self.service_range.node_ip, &new).await

@@ -265,7 +265,7 @@ impl Inquiry {
         Ok(self.client.get_opt(resource, namespace, name).await?)
     }
 
-    pub(crate) async fn list<T: DeserializeOwned>(
+    pub(crate) async fn list<T: DeserializeOwned + Send>(
         &self,
         resource: &'static Resource,
         namespace: &str,

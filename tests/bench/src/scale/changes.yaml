@@ -122,10 +122,13 @@ cases:
   secret-of-own-ingress: {each: [*service, *ingress], object: *certificate, patch: {stringData: {ca.crt: $CA}}}
   pod-of-own-ingress: {each: [*service, *certificate, *ingress], object: *pod}
   ingressclass: {object: {apiVersion: networking.k8s.io/v1, kind: IngressClass, spec: {controller: example.com/other}}}
+  # A namespace has at most 256 listeners.
   gateway:
+    count: 25
     object: {apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, spec: {gatewayClassName: kontiki, listeners: [{name: http, port: 80, protocol: HTTP, hostname: o$N.example.com}]}}
     patch: *new_listener
   listenerset:
+    count: 25
     once: [*gateway]
     object: {apiVersion: gateway.networking.k8s.io/v1, kind: ListenerSet, spec: {parentRef: {name: web}, listeners: [{name: http, port: 80, protocol: HTTP, hostname: o$N.example.com}]}}
     patch: *new_listener
@@ -147,6 +150,11 @@ cases:
   persistentvolumeclaim-pending: {object: {apiVersion: v1, kind: PersistentVolumeClaim, spec: *storage}}
   persistentvolume: {object: *volume}
   volumeattachment:
+    each: [*volume]
+    object: {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, spec: {attacher: example.com, nodeName: n$N, source: {persistentVolumeName: o$N}}}
+  # The status of a Node lists its volumes. Clouds attach fewer than 256 to one.
+  volumeattachment-of-one-node:
+    count: 25
     each: [*volume]
     object: {apiVersion: storage.k8s.io/v1, kind: VolumeAttachment, spec: {attacher: example.com, nodeName: elsewhere, source: {persistentVolumeName: o$N}}}
   volumesnapshot:

@@ -6,7 +6,7 @@
 //! the decisions; no lock is held while a request waits. Components of this process bypass flow
 //! control. A body is read before its request takes seats, so that slow clients hold none.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -104,8 +104,8 @@ impl FlowControl {
         let metrics = FlowControlMetrics::new(registry);
         let levels = defaults::levels();
         let schemas = defaults::objects().filter(|o| o.plural == defaults::FLOW_SCHEMAS);
-        let schemas = schemas.map(|o| FlowSchema::new(&o.object));
-        let flows = Flows::new(schemas, &levels, &metrics);
+        let schemas = schemas.map(|o| Arc::new(FlowSchema::new(&o.object)));
+        let flows = Flows::new(schemas, &levels, &metrics, &[]);
         let control = FlowControl {
             flows: RwLock::new(Arc::new(flows)),
             scheduler: Mutex::new(SeatScheduler::new(SEATS, levels)),
@@ -140,12 +140,14 @@ impl FlowControl {
     }
 
     /// Replaces FlowSchemas and priority levels.
-    fn configure(&self, schemas: Vec<FlowSchema>, levels: Vec<PriorityLevel>) {
-        let flows = Arc::new(Flows::new(schemas, &levels, &self.metrics));
+    fn configure(&self, schemas: Vec<Arc<FlowSchema>>, levels: Vec<PriorityLevel>) {
+        let old = self.flows.read().clone();
+        let flows = Arc::new(Flows::new(schemas, &levels, &self.metrics, &old.flows));
         let now = self.started.elapsed();
         self.scheduler.lock().configure(now, levels, &mut wake);
-        let old = std::mem::replace(&mut *self.flows.write(), flows.clone());
-        for removed in old.flows.iter().filter(|f| !flows.has_same_labels(f)) {
+        *self.flows.write() = flows.clone();
+        let in_use: HashSet<_> = flows.flows.iter().map(|f| f.labels()).collect();
+        for removed in old.flows.iter().filter(|f| !in_use.contains(&f.labels())) {
             self.metrics.remove_series(&removed.schema);
         }
         self.publish_limits();
@@ -249,34 +251,46 @@ impl FlowControl {
 }
 
 impl Flows {
+    /// Those of the `previous` flows are kept whose FlowSchema and level are the same.
     fn new(
-        schemas: impl IntoIterator<Item = FlowSchema>,
+        schemas: impl IntoIterator<Item = Arc<FlowSchema>>,
         levels: &[PriorityLevel],
         metrics: &FlowControlMetrics,
+        previous: &[Arc<SchemaWithLevel>],
     ) -> Flows {
+        let previous = previous.iter().map(|f| (Arc::as_ptr(&f.schema), f));
+        let previous: HashMap<_, _> = previous.collect();
         let classifier = Classifier::new(schemas, levels);
         let level_uids: HashMap<&str, &str> = levels.iter().map(|l| (&*l.name, &*l.uid)).collect();
         let header = |uid: &str| {
             HeaderValue::from_bytes(uid.as_bytes()).unwrap_or(HeaderValue::from_static(""))
         };
         let flows = classifier.schemas().iter().map(|schema| {
-            let level_uid = level_uids.get(&*schema.level_name).copied();
+            let level_uid = level_uids
+                .get(&*schema.level_name)
+                .copied()
+                .unwrap_or_default();
+            if let Some(&same) = previous.get(&Arc::as_ptr(schema))
+                && same.level_uid == level_uid
+            {
+                return same.clone();
+            }
             Arc::new(SchemaWithLevel {
                 schema: schema.clone(),
                 schema_uid: header(&schema.uid),
-                level_uid: header(level_uid.unwrap_or_default()),
+                level_uid: header(level_uid),
                 series: metrics.series(schema),
             })
         });
         let flows = flows.collect();
         Flows { classifier, flows }
     }
+}
 
-    /// Whether the metrics of this flow are still in use.
-    fn has_same_labels(&self, flow: &SchemaWithLevel) -> bool {
-        let (name, level) = (&flow.schema.name, &flow.schema.level_name);
-        let mut flows = self.flows.iter();
-        flows.any(|f| f.schema.name == *name && f.schema.level_name == *level)
+impl SchemaWithLevel {
+    /// The labels of its metrics.
+    fn labels(&self) -> (&str, &str) {
+        (&self.schema.name, &self.schema.level_name)
     }
 }
 

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 const OBJECTS_MIN: usize = 100;
 /// The length of the interval per object. Reconciling one object takes a small part of this time.
 const INTERVAL_PER_OBJECT: Duration = Duration::from_micros(100);
+/// How many objects a selector rejects in the time in which one object is reconciled.
+const REJECTED_PER_OBJECT: usize = 50;
 /// The longest interval (upstream's `syncJobBatchPeriod`).
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
@@ -36,6 +38,19 @@ impl<K> Default for ReconcileThrottle<K> {
 }
 
 impl<K: Clone + Eq + Hash> ReconcileThrottle<K> {
+    /// Keeps the selected objects, and begins the interval after their reconciliation.
+    pub(crate) fn select<T>(
+        &self,
+        key: &K,
+        objects: &mut Vec<T>,
+        is_selected: impl Fn(&T) -> bool,
+    ) {
+        let all = objects.len();
+        objects.retain(is_selected);
+        let rejected = all - objects.len();
+        self.delay_next_reconcile(key, objects.len() + rejected / REJECTED_PER_OBJECT);
+    }
+
     /// Begins an interval after a reconciliation that has read this number of objects.
     pub(crate) fn delay_next_reconcile(&self, key: &K, objects: usize) {
         if objects >= OBJECTS_MIN {

@@ -126,8 +126,9 @@ impl Reconciler<ControllerKey> for EndpointsController {
             return Ok(Action::AwaitChange);
         }
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.delay_next_reconcile(key, pods.len());
-        pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
+        self.throttle
+            .select(key, &mut pods, |p| selects(&service, p));
+        pods.retain(|p| should_pod_be_in_endpoints(p));
         self.silent_nodes.mark_not_ready(&mut pods);
         let (subsets, truncated) = subsets(&service, &pods);
         let mut labels = service.metadata.labels.clone();

@@ -4,6 +4,9 @@
 //! The API server charges quotas when objects are created. This controller recounts when a quota is
 //! new or its spec changes, and when objects are deleted.
 
+mod known_usage;
+
+use std::collections::HashMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -17,8 +20,9 @@ use kontiki_reconcile::{
     Action, CallError, Client, Informer, InformerEvent, ListParams, MetadataEvent, PatchKind,
     Reconciler, WorkQueue, if_exists,
 };
-use serde::de::{DeserializeOwned, IgnoredAny};
+use parking_lot::Mutex;
 
+use self::known_usage::KnownUsage;
 use crate::context::{ControllerContext, ControllerKey, key_of};
 use crate::controller_utils::ReconcileThrottle;
 use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
@@ -40,6 +44,7 @@ struct ResourceQuotaController {
     context: ControllerContext,
     definitions: Informer<CustomResourceDefinition>,
     throttle: ReconcileThrottle<ControllerKey>,
+    known_usage: Mutex<HashMap<ControllerKey, KnownUsage>>,
 }
 
 /// The resources that quotas support, each in one version.
@@ -121,6 +126,7 @@ pub fn start(context: &ControllerContext) {
         context: context.clone(),
         definitions,
         throttle: ReconcileThrottle::default(),
+        known_usage: Mutex::default(),
     };
     context.run(&queue, WORKERS, controller);
 }
@@ -206,13 +212,15 @@ impl Reconciler<ControllerKey> for ResourceQuotaController {
         // changes the quota, and the patch below conflicts.
         let quota: Option<ResourceQuota> =
             self.client.get_opt(self.resource, &key.0, &key.1).await?;
+        let mut known = self.known_usage.lock().remove(key).unwrap_or_default();
         let Some(quota) = quota else {
             return Ok(Action::AwaitChange);
         };
         let hard = ResourceQuotaSpec::of(&quota.spec).hard().amounts();
         let mut used = ResourceQuotaStatus::of(&quota.status).used().amounts();
         used.retain(|name, _| hard.contains_key(name));
-        let (counted, objects, failure) = self.calculate_usage(&quota, &hard).await?;
+        let (counted, objects, failure) = self.calculate_usage(&quota, &hard, &mut known).await?;
+        self.known_usage.lock().insert(key.clone(), known);
         used.extend(counted);
         // After a count of many objects, the next count of this quota is delayed in proportion to
         // their number.
@@ -251,7 +259,9 @@ impl ResourceQuotaController {
         &self,
         q: &ResourceQuota,
         hard: &ResourceList,
+        known: &mut KnownUsage,
     ) -> Result<(ResourceList, usize, Option<CallError>), CallError> {
+        known.begin(&q.spec);
         let scopes = quota::scopes(&q.spec);
         let now = self.context.clock.now();
         let (mut used, mut object_count, mut failure) = (ResourceList::new(), 0, None);
@@ -276,43 +286,44 @@ impl ResourceQuotaController {
                     ..params
                 };
                 // Objects of this resource never match a scope.
-                let n = match scopes[..] {
-                    [] => match self.list::<IgnoredAny>(r, params).await {
-                        Ok(objects) => objects.len(),
-                        // As upstream, the other limits hold while this one has no usage.
-                        Err(e) => {
-                            used.retain(|name, _| !tracked.contains(&name));
-                            failure = Some(e);
-                            continue;
-                        }
-                    },
-                    _ => 0,
-                };
+                let mut n = 0;
+                if scopes.is_empty()
+                    && let Err(e) = if_exists(self.client.visit(r, params, &mut |_| n += 1).await)
+                {
+                    // As upstream, the other limits hold while this one has no usage.
+                    used.retain(|name, _| !tracked.contains(&name));
+                    failure = Some(e);
+                    continue;
+                }
                 object_count += n;
                 let n = Quantity::from_units(i64::try_from(n).unwrap_or(i64::MAX));
                 used.extend(tracked.into_iter().map(|name| (name.clone(), n)));
                 continue;
             }
-            let objects: Vec<Value> = self.list(r, params).await?;
-            object_count += objects.len();
             let has_extended = tracked.iter().any(|n| quota::is_extended_request(n));
-            let devices = if has_extended && r.plural == "resourceclaims" && !objects.is_empty() {
-                Some(
-                    self.extended_devices(&q.metadata.namespace, &objects)
-                        .await?,
-                )
+            let devices = if has_extended && r.plural == "resourceclaims" {
+                Some(self.extended_devices(r, &params).await?)
             } else {
                 None
             };
-            for o in objects
-                .iter()
-                .filter(|o| quota::matches_scopes(r, o, &scopes))
-            {
-                let mut usage = quota::usage(r, o, now);
-                usage.extend(devices.iter().flat_map(|d| d.usage(o, now)));
-                usage.retain(|name, _| tracked.contains(&name));
-                resource_list::add(&mut used, &usage);
-            }
+            let usage_of = |object: &[u8]| {
+                let object: Value = serde_json::from_slice(object).unwrap_or_default();
+                let mut usage = ResourceList::new();
+                if quota::matches_scopes(r, &object, &scopes) {
+                    usage = quota::usage(r, &object, now);
+                    usage.extend(devices.iter().flat_map(|d| d.usage(&object, now)));
+                }
+                // The usage of a terminating pod ends with its grace period.
+                let is_deleting = kontiki_model::metadata(&object)
+                    .deletion_timestamp()
+                    .is_set();
+                (usage, devices.is_none() && !is_deleting)
+            };
+            let mut count = |object: &[u8]| {
+                object_count += 1;
+                known.add(&mut used, &tracked, object, || usage_of(object));
+            };
+            if_exists(self.client.visit(r, params, &mut count).await)?;
         }
         Ok((used, object_count, failure))
     }
@@ -321,18 +332,14 @@ impl ResourceQuotaController {
     /// use.
     async fn extended_devices(
         &self,
-        namespace: &str,
-        claims: &[Value],
+        claims: &'static Resource,
+        in_namespace: &ListParams,
     ) -> Result<ExtendedResourceUsageInputs, CallError> {
-        let has_pod = |c: &&Value| quota::owner_of_extended_resource_claim(c).is_some();
-        let claims: Vec<Value> = claims.iter().filter(has_pod).cloned().collect();
+        let mut claims = self.list(claims, in_namespace.clone()).await?;
+        claims.retain(|c| quota::owner_of_extended_resource_claim(c).is_some());
         let mut pods = Vec::new();
         if !claims.is_empty() {
-            let params = ListParams {
-                namespace: namespace.to_owned(),
-                ..ListParams::default()
-            };
-            pods = self.list(known::pods(), params).await?;
+            pods = self.list(known::pods(), in_namespace.clone()).await?;
         }
         Ok(ExtendedResourceUsageInputs {
             classes: self
@@ -344,11 +351,11 @@ impl ResourceQuotaController {
     }
 
     /// Lists the objects of a resource; empty if the resource is not served.
-    async fn list<T: DeserializeOwned>(
+    async fn list(
         &self,
         resource: &'static Resource,
         params: ListParams,
-    ) -> Result<Vec<T>, CallError> {
+    ) -> Result<Vec<Value>, CallError> {
         Ok(if_exists(self.client.list(resource, params).await)?.unwrap_or_default())
     }
 }

@@ -32,8 +32,10 @@ use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{NodeView, Service};
 use crate::writes::uid_and_version_precondition;
 
+mod claims;
 pub mod plan;
 
+use claims::Claims;
 use plan::{IngressNode, LoadBalancerCluster, LoadBalancerPlan};
 
 /// One worker, so that no address is assigned twice.
@@ -54,6 +56,7 @@ pub struct LoadBalancerConfig {
 
 struct ServiceLbController {
     services: CachedClient<Service>,
+    claims: Claims,
     nodes: Informer<NodeView>,
     /// All slices. The first part has the informer of the EndpointSlice controller.
     slices: [ManagedEndpointSlices; 2],
@@ -72,11 +75,11 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
         ManagedEndpointSlices::not_managed_by(context, MANAGED_BY_VALUE, NAME),
     ];
     let queue: WorkQueue<ControllerKey> = WorkQueue::default();
-    let (q, s) = (queue.clone(), services.informer.clone());
+    let claims = Claims::index(&services, config.pool.is_some());
+    let (q, c) = (queue.clone(), claims.clone());
     services.add_event_handler(move |e| {
-        q.add(key_of(&e.object().metadata));
-        if affects_other_services(e) {
-            enqueue_all(&q, &s);
+        for service in c.affected_by(e).iter().chain([e.object()]) {
+            q.add(key_of(&service.metadata));
         }
     });
     let (q, s) = (queue.clone(), services.informer.clone());
@@ -99,6 +102,7 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     }
     let controller = ServiceLbController {
         services,
+        claims,
         nodes,
         slices,
         recorder: context.recorder(NAME),
@@ -137,17 +141,6 @@ impl Reconciler<ControllerKey> for Withdrawal {
                 .await?;
         }
         Ok(Action::AwaitChange)
-    }
-}
-
-/// Whether the Service may have released or claimed an address or port that another Service wants.
-fn affects_other_services(event: &InformerEvent<Service>) -> bool {
-    match event {
-        InformerEvent::Added(_) => false,
-        InformerEvent::Updated { old, new } => {
-            plan::is_managed_load_balancer(old) || plan::is_managed_load_balancer(new)
-        }
-        InformerEvent::Deleted(service) => plan::is_managed_load_balancer(service),
     }
 }
 
@@ -200,15 +193,21 @@ impl Reconciler<ControllerKey> for ServiceLbController {
         };
         let plan = if plan::is_managed_load_balancer(&service) {
             let nodes = self.nodes.list();
-            let cluster = LoadBalancerCluster {
-                services: self.services.list(),
+            let mut cluster = LoadBalancerCluster {
+                services: self.claims.competitors(&service),
                 nodes: nodes.iter().filter_map(|n| ingress_node(n)).collect(),
                 pool: self.config.pool,
                 host_ports: self.config.host_ports.clone(),
                 node_ports: self.config.node_ports,
                 used_ports: nodes.iter().flat_map(|n| used_ports(n)).collect(),
             };
-            let mut plan = plan::plan(&service, &self.nodes_with_endpoints(key), &cluster);
+            let endpoint_nodes = self.nodes_with_endpoints(key);
+            let mut plan = plan::plan(&service, &endpoint_nodes, &cluster);
+            // Only a new address of the pool, or a new node for it, depends on all Services.
+            if self.config.pool.is_some() && !plan.is_applied_to(&service) {
+                cluster.services = self.services.list();
+                plan = plan::plan(&service, &endpoint_nodes, &cluster);
+            }
             if self.config.pool.is_none() {
                 let is_listed = |node: &&NodeView| {
                     ingress_node(node).is_some_and(|n| {
@@ -295,35 +294,5 @@ impl ServiceLbController {
             .patch_by_name(service_key, "status", &patch)
             .await?;
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use kontiki_json::json;
-
-    use super::*;
-
-    fn service(kind: &str, deleted_at: Option<&str>) -> Arc<Service> {
-        let metadata = json!({"name": "web", "deletionTimestamp": deleted_at});
-        let service = json!({"metadata": metadata, "spec": {"type": kind}});
-        Arc::new(kontiki_json::from_value(service).expect("a Service"))
-    }
-
-    #[test]
-    fn a_service_that_stops_being_a_load_balancer_affects_the_others() {
-        let managed = service("LoadBalancer", None);
-        let deleting = service("LoadBalancer", Some("2026-01-01T00:00:00Z"));
-        let internal = service("ClusterIP", None);
-        let affects = |old: &Arc<Service>, new: &Arc<Service>| {
-            let (old, new) = (old.clone(), new.clone());
-            affects_other_services(&InformerEvent::Updated { old, new })
-        };
-        assert!(affects(&managed, &internal));
-        assert!(affects(&managed, &deleting));
-        assert!(affects(&internal, &managed));
-        assert!(!affects(&internal, &internal));
     }
 }

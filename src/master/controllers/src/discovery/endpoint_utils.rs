@@ -5,6 +5,7 @@ use kontiki_api::core_v1::ServiceType;
 use kontiki_reconcile::{Informer, InformerEvent, WorkQueue};
 
 use crate::context::{ControllerKey, key_of};
+use crate::controller_utils::{add_selector_indexer, possibly_selecting};
 use crate::views::{Pod, Service};
 
 /// Enqueues the Services that select a pod when a change of the pod affects its endpoint.
@@ -13,25 +14,38 @@ pub(crate) fn enqueue_services_of_pods(
     services: &Informer<Service>,
     pods: &Informer<Pod>,
 ) {
+    add_selector_indexer(services, |s| {
+        Some(&s.spec.selector).filter(|l| !l.is_empty())
+    });
     let (q, s) = (queue.clone(), services.clone());
     pods.add_change_handler(move |e| {
-        if let InformerEvent::Updated { old, new } = e {
-            if !endpoint_differs(old, new) {
-                return;
-            }
-            enqueue_services_selecting(&q, &s, old);
+        let InformerEvent::Updated { old, new } = e else {
+            return enqueue_services_selecting(&q, &s, e.object());
+        };
+        let differs = endpoint_differs(old, new);
+        if !differs && old.metadata.labels == new.metadata.labels {
+            return;
         }
-        enqueue_services_selecting(&q, &s, e.object());
+        for service in [old, new]
+            .into_iter()
+            .flat_map(|p| possibly_selecting(&s, &p.metadata))
+        {
+            let (before, now) = (selects(&service, old), selects(&service, new));
+            if before != now || (now && differs) {
+                q.add(key_of(&service.metadata));
+            }
+        }
     });
 }
 
-/// Adds the Services that select a pod to the queue.
+/// Adds the Services that select a pod to the queue. [`enqueue_services_of_pods`] has added the
+/// index for this.
 pub(crate) fn enqueue_services_selecting(
     queue: &WorkQueue<ControllerKey>,
     services: &Informer<Service>,
     pod: &Pod,
 ) {
-    for service in services.in_namespace(&pod.metadata.namespace) {
+    for service in possibly_selecting(services, &pod.metadata) {
         if selects(&service, pod) {
             queue.add(key_of(&service.metadata));
         }
@@ -44,7 +58,6 @@ fn endpoint_differs(old: &Pod, new: &Pod) -> bool {
         || old.ips != new.ips
         || old.node_name != new.node_name
         || old.metadata.is_deleting() != new.metadata.is_deleting()
-        || old.metadata.labels != new.metadata.labels
 }
 
 /// Whether a Service has a selector, and it matches the pod.

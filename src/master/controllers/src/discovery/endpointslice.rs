@@ -129,8 +129,9 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
             return Ok(Action::AwaitChange);
         };
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.delay_next_reconcile(key, pods.len());
-        pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
+        self.throttle
+            .select(key, &mut pods, |p| selects(&service, p));
+        pods.retain(|p| should_pod_be_in_endpoints(p));
         self.silent_nodes.mark_not_ready(&mut pods);
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(node_zone);
         let slices = self.slices.for_service(key);

@@ -19,7 +19,9 @@ use kontiki_reconcile::{
 use crate::autoscaling::horizontalpodautoscaler::scale_target::{self, Scale};
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::{ReconcileThrottle, to_i32};
+use crate::controller_utils::{
+    ReconcileThrottle, add_selector_indexer, possibly_selecting, to_i32,
+};
 use crate::custom_resources::{self, CustomResourceDefinition};
 use crate::monitored_resources::builtin_resource;
 use crate::views::{Pod, PodDisruptionBudget};
@@ -58,10 +60,11 @@ pub fn start(context: &ControllerContext) {
     let budgets = context.cached_client::<PodDisruptionBudget>(resource, "disruption-controller");
     let pods = context.informer::<Pod>(known::pods());
     let queue = queue_of_keys(&budgets);
+    add_selector_indexer(&budgets, |b| Some(&b.spec.selector.as_ref()?.match_labels));
     let (q, b) = (queue.clone(), budgets.clone());
     pods.add_event_handler(move |e| {
         let enqueue_budgets = |pod: &Pod| {
-            for budget in b.in_namespace(&pod.metadata.namespace) {
+            for budget in possibly_selecting(&b, &pod.metadata) {
                 if budget.selector().matches(&pod.metadata.labels) {
                     q.add(key_of(&budget.metadata));
                 }
@@ -111,8 +114,8 @@ impl Reconciler<ControllerKey> for DisruptionController {
         };
         let selector = budget.selector();
         let mut pods = self.pods.in_namespace(&key.0);
-        self.throttle.delay_next_reconcile(key, pods.len());
-        pods.retain(|p| selector.matches(&p.metadata.labels));
+        self.throttle
+            .select(key, &mut pods, |p| selector.matches(&p.metadata.labels));
         let expected = if plan::needs_controller_scale(&budget) {
             self.expected_pods(&budget, &pods).await?
         } else {

@@ -83,7 +83,8 @@ impl Reconciler<()> for ClusterRoleAggregationController {
         self.roles.wait_for_sync().await;
         // The informer shows each write at once, so nested aggregations get the new rules in the
         // same pass.
-        for role in self.roles.list() {
+        let roles = self.roles.list().into_iter();
+        for role in roles.filter(|r| r.aggregation_rule.is_some()) {
             if let Some(rules) = plan(&role, &self.roles.list()) {
                 let patch = model!(rbac_v1::ClusterRole, {"rules": rules});
                 self.roles.patch(&role, patch).await?;

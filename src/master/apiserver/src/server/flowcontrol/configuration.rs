@@ -2,14 +2,15 @@
 //! control. The leader also writes the default objects and the `Dangling` condition of all
 //! FlowSchemas.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_api::object::{name, time_text, uid};
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_base::{Clock, SystemClock, Tasks, error_chain};
-use kontiki_flowcontrol::defaults::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS};
+use kontiki_flowcontrol::defaults::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS, has_schema};
 use kontiki_flowcontrol::maintenance::{self, FlowControlWrite};
 use kontiki_flowcontrol::{FlowSchema, PriorityLevel};
 use kontiki_json::Value;
@@ -44,12 +45,21 @@ const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 struct ConfigurationObject {
     metadata: ObjectMeta,
     object: Value,
+    /// The parsed form of a FlowSchema.
+    schema: OnceLock<Arc<FlowSchema>>,
+    /// The `levels_version` at which a FlowSchema was found to need no write.
+    settled_at: AtomicU64,
 }
 
 impl From<Value> for ConfigurationObject {
     fn from(object: Value) -> ConfigurationObject {
         let metadata = ObjectMeta::deserialize(&object["metadata"]).unwrap_or_default();
-        ConfigurationObject { metadata, object }
+        ConfigurationObject {
+            metadata,
+            object,
+            schema: OnceLock::new(),
+            settled_at: AtomicU64::new(0),
+        }
     }
 }
 
@@ -62,6 +72,8 @@ fn resource(plural: &str) -> &'static Resource {
 struct Configuration {
     schemas: Informer<ConfigurationObject>,
     levels: Informer<ConfigurationObject>,
+    /// Counts the priority levels that were added or deleted, from 1.
+    levels_version: Arc<AtomicU64>,
     api: Arc<dyn Api>,
 }
 
@@ -84,8 +96,16 @@ pub(crate) fn start(
     let configuration = Configuration {
         schemas: informer(FLOW_SCHEMAS),
         levels: informer(PRIORITY_LEVELS),
+        levels_version: Arc::new(AtomicU64::new(1)),
         api: api.clone(),
     };
+    let (version, recheck) = (configuration.levels_version.clone(), changed.clone());
+    configuration.levels.add_change_handler(move |event| {
+        if event.changes(|_| true) {
+            version.fetch_add(1, Ordering::SeqCst);
+            recheck.notify_one();
+        }
+    });
     let (control, health) = (control.clone(), health.clone());
     tasks.spawn_until_cancelled("flow control", async move {
         configuration.schemas.wait_for_sync().await;
@@ -120,7 +140,10 @@ pub(crate) fn start(
 impl Configuration {
     fn apply_to_flow_control(&self, control: &FlowControl) {
         let (schemas, levels) = (self.schemas.list(), self.levels.list());
-        let schemas = schemas.iter().map(|s| FlowSchema::new(&s.object));
+        let schemas = schemas.iter().map(|s| {
+            let parse = || Arc::new(FlowSchema::new(&s.object));
+            s.schema.get_or_init(parse).clone()
+        });
         let levels = levels.iter().map(|l| PriorityLevel::new(&l.object));
         control.configure(schemas.collect(), levels.collect());
     }
@@ -128,11 +151,21 @@ impl Configuration {
     /// Writes missing default objects and conditions. Failed writes are retried in the next
     /// reconciliation.
     async fn write_defaults_and_conditions(&self) {
-        let (schemas, levels) = (self.schemas.list(), self.levels.list());
-        let schemas: Vec<&Value> = schemas.iter().map(|s| &s.object).collect();
+        let version = self.levels_version.load(Ordering::SeqCst);
+        let (mut schemas, levels) = (self.schemas.list(), self.levels.list());
+        // The plan creates the default objects that it does not see.
+        schemas.retain(|s| {
+            s.settled_at.load(Ordering::Relaxed) != version || has_schema(&s.metadata.name)
+        });
+        let objects: Vec<&Value> = schemas.iter().map(|s| &s.object).collect();
         let levels: Vec<&Value> = levels.iter().map(|l| &l.object).collect();
-        let now = time_text(SystemClock.now());
-        for change in maintenance::plan(&schemas, &levels, &now) {
+        let changes = maintenance::plan(&objects, &levels, &time_text(SystemClock.now()));
+        if changes.is_empty() {
+            for schema in &schemas {
+                schema.settled_at.store(version, Ordering::Relaxed);
+            }
+        }
+        for change in changes {
             match self.write(change).await {
                 Ok(()) => {}
                 // Another client wrote first.

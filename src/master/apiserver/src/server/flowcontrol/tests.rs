@@ -22,7 +22,7 @@ fn single_seat_flow_control(metrics: &Metrics) -> Arc<FlowControl> {
         "rules": [{"subjects": [{"kind": "User", "user": {"name": "*"}}], "nonResourceRules": [everything]}],
     }});
     control.configure(
-        vec![FlowSchema::new(&schema)],
+        vec![FlowSchema::new(&schema).into()],
         vec![PriorityLevel::new(&level)],
     );
     control

@@ -26,7 +26,7 @@ pub struct IngressNode {
 /// The cluster state that the plan for a Service depends on.
 #[derive(Clone, Debug, Default)]
 pub struct LoadBalancerCluster {
-    /// All Services.
+    /// The Services that may compete for an address or port.
     pub services: Vec<Arc<Service>>,
     /// The nodes that can accept external traffic.
     pub nodes: Vec<IngressNode>,
@@ -53,6 +53,12 @@ pub struct LoadBalancerPlan {
 }
 
 impl LoadBalancerPlan {
+    /// Whether the Service has these addresses and this node already.
+    pub(super) fn is_applied_to(&self, service: &Service) -> bool {
+        self.ingress == ingress_addresses(service)
+            && self.announced_by.as_ref() == announced_by(service)
+    }
+
     fn error(text: String) -> LoadBalancerPlan {
         LoadBalancerPlan {
             error: Some(text),
@@ -75,12 +81,12 @@ pub fn ingress_addresses(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|i| i.ip.parse().ok()).collect()
 }
 
-fn protocols_and_ports(service: &Service) -> impl Iterator<Item = (&str, u16)> {
+pub(super) fn protocols_and_ports(service: &Service) -> impl Iterator<Item = (&str, u16)> {
     let ports = service.spec.ports.iter();
     ports.map(ServicePort::protocol_and_number)
 }
 
-fn is_pending(service: &Service) -> bool {
+pub(super) fn is_pending(service: &Service) -> bool {
     service.status.load_balancer.ingress.is_empty()
 }
 
@@ -266,11 +272,11 @@ fn choose_announcer(
     if current.is_some_and(|name| nodes.iter().any(|n| n.name == *name)) {
         return current.cloned();
     }
-    let load = |node: &IngressNode| {
-        let all = other_services(service, cluster);
-        all.filter(|s| announced_by(s) == Some(&node.name)).count()
-    };
-    let next = nodes.iter().min_by_key(|n| (load(n), &n.name));
+    let mut load: BTreeMap<&String, usize> = BTreeMap::new();
+    for node in other_services(service, cluster).filter_map(announced_by) {
+        *load.entry(node).or_default() += 1;
+    }
+    let next = nodes.iter().min_by_key(|n| (load.get(&n.name), &n.name));
     next.map(|n| n.name.clone()).or_else(|| current.cloned())
 }
 
