@@ -17,6 +17,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kontiki_base::Tasks;
 use parking_lot::Mutex;
+use rustix::net::sockopt;
 use tokio::net::TcpStream;
 use tokio::task::coop::unconstrained;
 
@@ -25,7 +26,7 @@ use super::client_tls::ClientTls;
 use super::limits::{
     BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS_PER_CONNECTION, BACKEND_WINDOW_BYTES,
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT,
-    PING_INTERVAL, STREAM_BUFFER_BYTES_MAX,
+    KEEPALIVE_INTERVAL, PING_INTERVAL, STREAM_BUFFER_BYTES_MAX,
 };
 use super::transport::{Payload, PeekedTcpStream, ProxyTransport};
 use crate::config::BackendProtocol;
@@ -102,11 +103,14 @@ impl BackendConnector {
     }
 }
 
-/// Connects without a timeout, and enables TCP keepalive to detect dead peers.
+/// Connects without a timeout, and enables TCP keepalive to detect dead peers. HTTP/2 pings would
+/// make gRPC servers hang up: by default they allow one in five minutes.
 async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_socket_keepalive(&stream, true)?;
+    sockopt::set_tcp_keepidle(&stream, PING_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(&stream, KEEPALIVE_INTERVAL)?;
     Ok(stream)
 }
 
@@ -305,8 +309,6 @@ impl ConnectionPool {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_INTERVAL)
             .initial_stream_window_size(STREAM_BUFFER_BYTES_MAX)
             .initial_connection_window_size(BACKEND_WINDOW_BYTES)
             .max_send_buf_size(STREAM_BUFFER_BYTES_MAX as usize)

@@ -34,8 +34,11 @@ pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a chunk of a response may wait for the flow-control window of an HTTP/2 client. The
 /// stream is then reset.
 pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long HTTP/2 connections may be idle before they are pinged, and the timeout for the reply.
+/// How long a connection may be silent before its peer is asked, and the timeout for the reply of
+/// an HTTP/2 client.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(60);
+/// The time between the kernel's nine probes of a silent backend.
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(7);
 
 /// The timeout for connecting to an endpoint, including the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

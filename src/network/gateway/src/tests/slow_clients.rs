@@ -156,6 +156,42 @@ async fn an_idle_http2_connection_is_closed() {
 }
 
 #[tokio::test]
+async fn a_quiet_http2_backend_is_not_pinged() {
+    const PREFACE_BYTES: usize = 24;
+    const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+    const HEADERS: u8 = 1;
+    const PING: u8 = 6;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    let route = HttpRoute {
+        backends: refs_to_web_backend(),
+        ..HttpRoute::default()
+    };
+    let backend = GatewayBackend {
+        protocol: BackendProtocol::H2c,
+        ..backend_with_endpoints(&[listener.local_addr().expect("an address")])
+    };
+    gateway.set_routes_and_web_backend(vec![route], backend);
+    let _client = connect(&gateway, "GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    let (mut backend, _) = listener.accept().await.expect("accepted");
+    backend.write_all(&EMPTY_SETTINGS).await.expect("sent");
+    let mut preface = [0; PREFACE_BYTES];
+    backend.read_exact(&mut preface).await.expect("a preface");
+    let mut next_frame_type = async || {
+        let length_and_type = backend.read_u32().await.expect("the connection is open");
+        let mut rest = vec![0; 5 + (length_and_type >> 8) as usize];
+        backend.read_exact(&mut rest).await.expect("a frame");
+        length_and_type.to_be_bytes()[3]
+    };
+    while next_frame_type().await != HEADERS {}
+    let is_pinged = advance_clock_until(async {
+        let ping = async { while next_frame_type().await != PING {} };
+        timeout(Duration::from_mins(5), ping).await.is_ok()
+    });
+    assert!(!is_pinged.await);
+}
+
+#[tokio::test]
 async fn a_slow_reader_slows_its_backend_down() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let gateway = gateway(listener.local_addr().expect("an address"));
