@@ -138,7 +138,7 @@ pub struct ProxyListener {
 }
 
 /// The protocol of a port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ListenerProtocol {
     /// HTTP/1.1 and HTTP/2 with prior knowledge.
     Http,

@@ -89,11 +89,53 @@ pub fn hostname_covers(wider: &str, hostname: &str) -> bool {
     wider.is_empty() || wider == hostname || domain.is_some_and(is_below)
 }
 
+/// The wildcards that match a hostname, most specific first, followed by the empty name.
+pub(crate) fn covering_wildcards(hostname: &str) -> Vec<String> {
+    let mut out = Vec::new();
+    // A wildcard is not listed as wider than itself.
+    let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
+    while let Some((_, domain)) = rest.split_once('.') {
+        out.push(format!("*.{domain}"));
+        rest = domain;
+    }
+    if !hostname.is_empty() {
+        out.push(String::new());
+    }
+    out
+}
+
 /// The intersection of two hostnames, which may be wildcards; `None` if they are disjoint.
 fn hostname_intersection(a: &str, b: &str) -> Option<String> {
     if hostname_covers(a, b) {
         Some(b.to_owned())
     } else {
         hostname_covers(b, a).then(|| a.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wildcards_include_the_hostnames_below_them() {
+        for (hostname, expected) in [
+            ("a.b.c", vec!["*.b.c", "*.c", ""]),
+            ("*.b.c", vec!["*.c", ""]),
+            ("*.c", vec![""]),
+            ("", vec![]),
+        ] {
+            assert_eq!(covering_wildcards(hostname), expected, "{hostname:?}");
+            assert!(
+                covering_wildcards(hostname)
+                    .iter()
+                    .all(|wider| hostname_covers(wider, hostname))
+            );
+        }
+        assert!(
+            !hostname_covers("*.b.c", "b.c")
+                && !hostname_covers("a.b.c", "*.b.c")
+                && !hostname_covers("*.b.c", "ab.c")
+        );
     }
 }

@@ -28,6 +28,10 @@ pub trait GatewayObjects {
     fn secret(&self, name: &ObjectName) -> ReferencedObjectState;
     /// All GatewayClasses.
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>>;
+    /// A Gateway of any class.
+    fn gateway(&self, name: &ObjectName) -> Option<Arc<GatewayView>>;
+    /// A ListenerSet.
+    fn listener_set(&self, name: &ObjectName) -> Option<Arc<ListenerSetView>>;
     /// All Gateways.
     fn gateways(&self) -> Vec<Arc<GatewayView>>;
     /// All ListenerSets.

@@ -37,8 +37,8 @@ use crate::config::{
     ConfigKeys, GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort,
     TlsCertificate,
 };
-use crate::gateway_api::backend_tls;
-use crate::gateway_api::state::{GatewayState, covering_wildcards};
+use crate::gateway_api::state::GatewayState;
+use crate::gateway_api::{backend_tls, covering_wildcards};
 use crate::ingress::class::ServedClasses;
 use crate::ingress::{self, IngressPlan};
 use crate::objects::GatewayObjects;
@@ -91,6 +91,7 @@ pub struct GatewayPlan {
     /// The Ingresses that contribute to each hostname.
     ingresses_by_host: BTreeMap<String, BTreeSet<ObjectName>>,
     ingress_dependents: Dependents<ObjectName>,
+    parent_dependents: Dependents<ParentId>,
     route_dependents: Dependents<RouteId>,
     policy_dependents: Dependents<ObjectName>,
     /// See [`GatewayPlan::take_references`].
@@ -117,6 +118,7 @@ impl GatewayPlan {
             gateway_api_state: GatewayState::default(),
             ingresses_by_host: BTreeMap::new(),
             ingress_dependents: Dependents::default(),
+            parent_dependents: Dependents::default(),
             route_dependents: Dependents::default(),
             policy_dependents: Dependents::default(),
             references: BTreeSet::new(),
@@ -145,11 +147,10 @@ impl GatewayPlan {
 
     /// Whether any object refers to the Secret or the ConfigMap of this change.
     pub fn refers_to(&self, object: &GatewayObjectChange) -> bool {
-        let of_listeners = &self.gateway_api_state.listeners().referenced;
         let mut users = self.ingress_dependents.of(object);
         users.next().is_some()
             || self.policy_dependents.of(object).next().is_some()
-            || of_listeners.contains(object)
+            || self.parent_dependents.of(object).next().is_some()
     }
 
     /// What the updates have affected since the last call.

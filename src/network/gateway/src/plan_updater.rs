@@ -129,14 +129,6 @@ pub(crate) struct CachedObjects {
 }
 
 impl CachedObjects {
-    pub(crate) fn gateway(&self, name: &ObjectName) -> Option<Arc<GatewayView>> {
-        self.roots.gateways.get(&name.namespace, &name.name)
-    }
-
-    pub(crate) fn listener_set(&self, name: &ObjectName) -> Option<Arc<ListenerSetView>> {
-        self.listener_sets.get(&name.namespace, &name.name)
-    }
-
     /// Whether the ListenerSets have been listed. The plan does not wait for that for long.
     pub(crate) fn has_synced_listener_sets(&self) -> bool {
         self.listener_sets.has_synced()
@@ -146,6 +138,14 @@ impl CachedObjects {
 impl GatewayObjects for CachedObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>> {
         self.roots.local_classes(&self.roots.gateway_classes)
+    }
+
+    fn gateway(&self, name: &ObjectName) -> Option<Arc<GatewayView>> {
+        self.roots.gateways.get(&name.namespace, &name.name)
+    }
+
+    fn listener_set(&self, name: &ObjectName) -> Option<Arc<ListenerSetView>> {
+        self.listener_sets.get(&name.namespace, &name.name)
     }
 
     fn gateways(&self) -> Vec<Arc<GatewayView>> {

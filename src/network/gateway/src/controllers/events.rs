@@ -89,8 +89,8 @@ impl ProblemEventReporter {
 
 /// The conflicts and unusable certificates of listeners, which can arise long after their creation.
 fn listener_problems(plan: &GatewayPlan, parent: &ParentId) -> Vec<Problem> {
-    let (mut problems, all) = (Vec::new(), &plan.gateway_api_state().listeners().all);
-    for listener in all.iter().filter(|listener| listener.parent == *parent) {
+    let mut problems = Vec::new();
+    for listener in plan.gateway_api_state().listeners().of_parent(parent) {
         let (reason, condition) = match (listener.conflict(), &listener.unresolved_ref) {
             (Some(conflict), _) => (conflict.reason, conflict),
             (None, Some(c)) if c.reason.ends_with("CertificateRef") => ("InvalidCertificate", c),

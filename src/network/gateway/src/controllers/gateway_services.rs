@@ -185,10 +185,7 @@ impl GatewayServices {
         }
         // A listener keeps its port while its certificate is missing, and a Gateway its address
         // while it has no valid listener.
-        let all = listeners
-            .all
-            .iter()
-            .filter(|l| l.gateway == name && l.has_claim());
+        let all = listeners.of_gateway(&name).filter(|l| l.has_claim());
         let mut ports = BTreeSet::from_iter(all.filter_map(Listener::public_port));
         if !objects.has_synced_listener_sets() {
             let present = current.iter().flat_map(|service| &service.spec.ports);

@@ -156,7 +156,7 @@ impl GatewayStatusWriter {
                 );
             }
         }
-        let all = plan.gateway_api_state().listeners().all.iter();
+        let all = plan.gateway_api_state().listeners().all();
         let affected =
             all.filter(|l| has_other_nodes || l.socket_port.is_some_and(|p| ports.contains(&p)));
         affected.map(|listener| listener.gateway.clone()).collect()
@@ -184,7 +184,7 @@ impl GatewayStatusWriter {
             self.failed.insert(name.clone());
         }
         let served = listeners.gateways.get(name)?;
-        let all = Vec::from_iter(listeners.all.iter().filter(|l| l.gateway == *name));
+        let all = Vec::from_iter(listeners.of_gateway(name));
         let reachability = if served.has_own_address {
             let service = own_service(name, objects);
             Reachability::by_service(&gateway, &all, nodes, service.as_deref(), synced.err())
@@ -221,7 +221,7 @@ impl GatewayStatusWriter {
             return;
         };
         let parent = (ParentKind::ListenerSet, name);
-        let own = Vec::from_iter(listeners.all.iter().filter(|l| l.parent == parent));
+        let own = Vec::from_iter(listeners.of_parent(&parent));
         let accepted = served.rejection.clone().unwrap_or_else(|| accepted(&own));
         let programmed = if !accepted.is_true {
             accepted.of_kind("Programmed")
@@ -295,7 +295,7 @@ fn accepted(listeners: &[&Listener]) -> Condition {
     let Some(invalid) = listeners.iter().find(|l| !l.is_valid()) else {
         return Condition::new_true("Accepted", "Accepted");
     };
-    let cause = invalid.refusal.as_ref().or(invalid.unresolved_ref.as_ref());
+    let cause = invalid.refusal().or(invalid.unresolved_ref.as_ref());
     let message = format!(
         "listener {}: {}",
         invalid.name,
@@ -376,7 +376,7 @@ fn parent_status(
     now: Timestamp,
 ) -> ParentStatus {
     let (state, generation) = (plan.gateway_api_state(), metadata.generation);
-    let listeners = state.listeners().all.iter().filter(|l| l.parent == *parent);
+    let listeners = state.listeners().of_parent(parent);
     let listeners = listeners.map(|listener| {
         let old = list(current, &["listeners"])
             .iter()

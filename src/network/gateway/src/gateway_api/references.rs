@@ -64,49 +64,28 @@ pub(super) fn ca_certificates(
     }
 }
 
-/// The Secrets and ConfigMaps that have been looked up, and so have to be watched.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct ReferencedNames {
-    /// The Secrets with certificates and their keys.
-    pub secrets: BTreeSet<ObjectName>,
-    /// The ConfigMaps with CA certificates.
-    pub config_maps: BTreeSet<ObjectName>,
-}
-
-impl ReferencedNames {
-    /// Whether it has the Secret or the ConfigMap of this change.
-    pub(crate) fn contains(&self, object: &GatewayObjectChange) -> bool {
-        match object {
-            GatewayObjectChange::Secret(name) => self.secrets.contains(name),
-            GatewayObjectChange::ConfigMap(name) => self.config_maps.contains(name),
-            _ => false,
-        }
-    }
-
-    /// The changes of the objects that only one of them has.
-    pub(crate) fn symmetric_difference(
-        &self,
-        other: &Self,
-    ) -> impl Iterator<Item = GatewayObjectChange> + use<> {
-        let secrets = (&self.secrets ^ &other.secrets).into_iter();
-        let config_maps = (&self.config_maps ^ &other.config_maps).into_iter();
-        (secrets.map(GatewayObjectChange::Secret))
-            .chain(config_maps.map(GatewayObjectChange::ConfigMap))
-    }
-}
-
 /// Reads certificates. In its methods, `from` is the kind and the namespace of the object with the
 /// reference, and the error is that object's condition `ResolvedRefs`.
 pub(super) struct CertificateResolver<'a> {
     pub(super) objects: &'a dyn GatewayObjects,
     pub(super) now: Timestamp,
-    pub(super) names: ReferencedNames,
+    /// The changes that can give its lookups another result.
+    pub(super) causes: BTreeSet<GatewayObjectChange>,
 }
 
-impl CertificateResolver<'_> {
+impl<'a> CertificateResolver<'a> {
+    pub(super) fn new(objects: &'a dyn GatewayObjects, now: Timestamp) -> Self {
+        let causes = BTreeSet::new();
+        CertificateResolver {
+            objects,
+            now,
+            causes,
+        }
+    }
+
     /// The name of an object of the core group, which has to be of this kind.
     fn permitted_name(
-        &self,
+        &mut self,
         from: (&str, &str),
         reference: &Reference,
         (kind, reason_of_other_kind): (&str, &'static str),
@@ -116,6 +95,10 @@ impl CertificateResolver<'_> {
             let other = reference.kind.as_deref().unwrap_or(kind);
             let message = format!("{other} {} is no {kind}", name.name);
             return Err(unresolved(reason_of_other_kind, message));
+        }
+        if name.namespace != from.1 {
+            self.causes
+                .insert(GatewayObjectChange::Grants(name.namespace.clone()));
         }
         if !is_reference_permitted(from, (kind, &name), self.objects) {
             let message = format!("no ReferenceGrant allows {kind} {name}");
@@ -132,7 +115,9 @@ impl CertificateResolver<'_> {
         reason: &'static str,
     ) -> Result<TlsCertificate, Condition> {
         let name = self.permitted_name(from, reference, ("Secret", reason))?;
-        self.names.secrets.insert(name.clone());
+        let secret = GatewayObjectChange::Secret(name.clone());
+        self.causes
+            .extend([secret, GatewayObjectChange::TimeElapsed]);
         let read = NamedCertificate::unexpired(&self.objects.secret(&name), self.now);
         let read = read.map_err(|why| unresolved(reason, format!("Secret {name} {why}")))?;
         Ok(read.certificate)
@@ -146,7 +131,8 @@ impl CertificateResolver<'_> {
     ) -> Result<String, Condition> {
         let name =
             self.permitted_name(from, reference, ("ConfigMap", "InvalidCACertificateKind"))?;
-        self.names.config_maps.insert(name.clone());
+        self.causes
+            .insert(GatewayObjectChange::ConfigMap(name.clone()));
         let read = ca_certificates(&name, self.objects);
         read.map_err(|message| unresolved("InvalidCACertificateRef", message))
     }

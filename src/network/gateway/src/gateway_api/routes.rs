@@ -108,11 +108,9 @@ pub fn size(
         // A parent that refuses the route adds nothing to its size.
         drop(plan.attach_to(kind, view, parent, listeners, objects));
     }
-    let attached = listeners.all.iter().filter(|l| {
-        plan.listeners
-            .keys()
-            .any(|(parent, name)| *parent == l.parent && *name == l.name)
-    });
+    let attached = plan.listeners.keys();
+    let attached =
+        attached.flat_map(|(id, name)| listeners.of_parent(id).filter(move |l| l.name == *name));
     let certificates = attached.filter_map(|listener| listener.tls.as_ref());
     let certificate_bytes = certificates.map(TlsTermination::bytes).max();
     let size = || budget::route_size(view, plan.attachments.len(), certificate_bytes.unwrap_or(0));
@@ -212,13 +210,12 @@ impl RoutePlan {
     ) -> Result<(), Condition> {
         let reference = &parent.reference;
         let refuse = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
-        let mut found: Vec<&Listener> = listeners.all.iter().collect();
+        let mut found: Vec<&Listener> = listeners.of_parent(&parent.id).collect();
         found.retain(|l| {
-            l.parent == parent.id
-                && reference
-                    .section_name
-                    .as_ref()
-                    .is_none_or(|name| l.name == *name)
+            reference
+                .section_name
+                .as_ref()
+                .is_none_or(|name| l.name == *name)
                 && reference.port.is_none_or(|port| l.port == port)
         });
         if found.is_empty() {
@@ -249,7 +246,10 @@ impl RoutePlan {
             }
             if let Some((port, _)) = listener.socket() {
                 let gateway = &listener.gateway;
-                let has_certificate = listeners.gateways[gateway].client_certificate.is_some();
+                let has_certificate = listeners
+                    .gateways
+                    .get(gateway)
+                    .is_some_and(|g| g.client_certificate.is_some());
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| RouteAttachment {
                         port: port.number,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::hostname_covers;
+use super::covering_wildcards;
 use super::listeners::{Listener, ListenerMode, Listeners};
 use super::routes::{RouteAttachment, RoutePlan};
 use super::rules::RouteRules;
@@ -63,8 +63,6 @@ impl AttachedRoute<'_> {
 #[derive(Debug, Default)]
 pub struct GatewayState {
     listeners: Listeners,
-    /// The indexes of the programmed listeners with hostnames, by the port of their socket.
-    by_port: BTreeMap<u16, Vec<usize>>,
     routes: BTreeMap<RouteId, RoutePlan>,
     /// The attached routes, by hostname.
     by_host: BTreeMap<String, BTreeSet<RouteId>>,
@@ -94,27 +92,9 @@ impl GatewayState {
         self.attached_counts.get(&key).copied().unwrap_or(0)
     }
 
-    /// Replaces the listeners. Returns the old ones, and the Gateways and ListenerSets that have
-    /// changed, whose old and new hostnames it adds to `hosts`.
-    pub fn set_listeners(
-        &mut self,
-        new: Listeners,
-        hosts: &mut BTreeSet<String>,
-    ) -> (Listeners, BTreeSet<ParentId>) {
-        let old = std::mem::replace(&mut self.listeners, new);
-        self.by_port.clear();
-        for (i, listener) in self.listeners.all.iter().enumerate() {
-            if let Some((port, _)) = listener.socket()
-                && listener.mode.is_some_and(ListenerMode::has_hostnames)
-            {
-                self.by_port.entry(port.number).or_default().push(i);
-            }
-        }
-        let changed = old.parents_that_differ(&self.listeners);
-        let all = old.all.iter().chain(&self.listeners.all);
-        let of_changed = all.filter(|listener| changed.contains(&listener.parent));
-        hosts.extend(of_changed.map(|listener| listener.hostname.clone()));
-        (old, changed)
+    /// The listeners, to update them.
+    pub fn listeners_mut(&mut self) -> &mut Listeners {
+        &mut self.listeners
     }
 
     /// Replaces a route, and adds its old and new hostnames to `hosts`. Returns the old one if it
@@ -160,28 +140,27 @@ impl GatewayState {
 
     /// All hostnames of listeners and routes.
     pub fn hostnames(&self) -> impl Iterator<Item = &String> {
-        let listeners = self.listeners.all.iter().map(|l| &l.hostname);
+        let listeners = self.listeners.all().map(|l| &l.hostname);
         listeners.chain(self.by_host.keys())
     }
 
     /// The sockets of the listeners.
     pub fn ports(&self) -> BTreeMap<SocketPort, ProxyListener> {
-        self.listeners
-            .all
-            .iter()
-            .filter_map(Listener::socket)
-            .collect()
+        self.listeners.all().filter_map(Listener::socket).collect()
     }
 
-    /// The programmed listeners of a port that match a hostname. All are of one Gateway.
-    fn listeners_for<'a>(
-        &'a self,
-        port: u16,
-        hostname: &'a str,
-    ) -> impl Iterator<Item = &'a Listener> {
-        let indexes = self.by_port.get(&port).into_iter().flatten();
-        let all = indexes.map(|i| &self.listeners.all[*i]);
-        all.filter(move |listener| hostname_covers(&listener.hostname, hostname))
+    /// The programmed listeners that match a hostname, by the port of their socket. Those of a port
+    /// are of one Gateway.
+    fn listeners_for(&self, hostname: &str) -> BTreeMap<u16, Vec<&Listener>> {
+        let mut by_port: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for listener in self.listeners.covering(hostname) {
+            if let Some((port, _)) = listener.socket()
+                && listener.mode.is_some_and(ListenerMode::has_hostnames)
+            {
+                by_port.entry(port.number).or_default().push(listener);
+            }
+        }
+        by_port
     }
 
     /// The attachments with exactly this hostname, each with its route, oldest route first.
@@ -208,16 +187,18 @@ impl GatewayState {
             namespace: &listener.gateway.namespace,
             shared_with: &listener.claims.shared_with,
         };
-        let listeners = self
-            .by_port
-            .keys()
-            .flat_map(|port| self.listeners_for(*port, hostname));
+        let by_port = self.listeners_for(hostname);
+        let listeners = by_port.values().flatten().copied();
         let mut out: Vec<_> = listeners
             .filter(|l| l.hostname == hostname && !l.has_own_address)
             .map(claim)
             .collect();
         for attached in self.attached(hostname) {
-            let listeners = self.listeners_for(attached.attachment.port, hostname);
+            let listeners = by_port
+                .get(&attached.attachment.port)
+                .into_iter()
+                .flatten()
+                .copied();
             for listener in listeners.filter(|l| attached.uses(l) && !l.has_own_address) {
                 let key = (listener.parent.clone(), listener.name.clone());
                 let Some(attached_since) = attached.route.listeners.get(&key) else {
@@ -247,11 +228,11 @@ impl GatewayState {
         attached: &[AttachedRoute<'_>],
         owners: &HostOwners,
     ) -> BTreeMap<u16, ListenerHost> {
-        let host = |port: u16| {
+        let host = |port: u16, candidates: Vec<&Listener>| {
             let on_port = || attached.iter().filter(move |a| a.attachment.port == port);
             let is_allowed =
                 |l: &Listener| l.has_own_address || owners.allows(&l.gateway.namespace);
-            let candidates = self.listeners_for(port, hostname);
+            let candidates = candidates.into_iter();
             let candidates = candidates.filter(|l| is_allowed(l) || on_port().any(|a| a.uses(l)));
             // Only the most specific listener serves the hostname.
             let listener = candidates.max_by_key(|l| specificity(&l.hostname))?;
@@ -291,9 +272,9 @@ impl GatewayState {
                 listener_hostname: Some(listener.hostname.clone()),
             })
         };
-        self.by_port
-            .keys()
-            .filter_map(|port| Some((*port, host(*port)?)))
+        let by_port = self.listeners_for(hostname).into_iter();
+        by_port
+            .filter_map(|(port, listeners)| Some((port, host(port, listeners)?)))
             .collect()
     }
 
@@ -318,46 +299,4 @@ impl GatewayState {
 /// Orders the hostnames that match one name. `a.example.com` and `*.example.com` are equally long.
 fn specificity(hostname: &str) -> usize {
     hostname.trim_start_matches('*').len()
-}
-
-/// The wildcards that match a hostname, most specific first, followed by the empty name.
-pub(crate) fn covering_wildcards(hostname: &str) -> Vec<String> {
-    let mut out = Vec::new();
-    // A wildcard is not listed as wider than itself.
-    let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
-    while let Some((_, domain)) = rest.split_once('.') {
-        out.push(format!("*.{domain}"));
-        rest = domain;
-    }
-    if !hostname.is_empty() {
-        out.push(String::new());
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn wildcards_include_the_hostnames_below_them() {
-        for (hostname, expected) in [
-            ("a.b.c", vec!["*.b.c", "*.c", ""]),
-            ("*.b.c", vec!["*.c", ""]),
-            ("*.c", vec![""]),
-            ("", vec![]),
-        ] {
-            assert_eq!(covering_wildcards(hostname), expected, "{hostname:?}");
-            assert!(
-                covering_wildcards(hostname)
-                    .iter()
-                    .all(|wider| hostname_covers(wider, hostname))
-            );
-        }
-        assert!(
-            !hostname_covers("*.b.c", "b.c")
-                && !hostname_covers("a.b.c", "*.b.c")
-                && !hostname_covers("*.b.c", "ab.c")
-        );
-    }
 }

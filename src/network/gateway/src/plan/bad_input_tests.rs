@@ -51,7 +51,12 @@ fn expired_and_mismatched_certificates_are_reported_and_not_served() {
                 .tls,
             None
         );
-        let listener = &plan.gateway_api_state().listeners().all[0];
+        let listener = plan
+            .gateway_api_state()
+            .listeners()
+            .all()
+            .next()
+            .expect("a listener");
         // The third condition of a listener is `ResolvedRefs`.
         assert!(listener.conditions()[2].message.contains(expected));
         assert!(!plan.config().listeners.contains_key(&SocketPort::tcp(8443)));

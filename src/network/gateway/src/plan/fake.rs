@@ -93,6 +93,14 @@ impl GatewayObjects for FakeObjects {
         self.all("GatewayClass")
     }
 
+    fn gateway(&self, name: &ObjectName) -> Option<Arc<GatewayView>> {
+        self.get("Gateway", name)
+    }
+
+    fn listener_set(&self, name: &ObjectName) -> Option<Arc<ListenerSetView>> {
+        self.get("ListenerSet", name)
+    }
+
     fn gateways(&self) -> Vec<Arc<GatewayView>> {
         self.all("Gateway")
     }

@@ -289,9 +289,9 @@ fn certificates_of_listeners_serve_the_hostnames_of_their_routes() {
     ] {
         assert_eq!(tls(hostname).as_deref(), expected, "{hostname}");
     }
-    let listeners = &plan.gateway_api_state().listeners().all;
+    let listeners = plan.gateway_api_state().listeners().all();
     // The third condition of a listener is `ResolvedRefs`.
-    let reasons = listeners.iter().map(|l| l.conditions()[2].reason);
+    let reasons = listeners.map(|l| l.conditions()[2].reason);
     let expected = ["ResolvedRefs", "InvalidCertificateRef", "ResolvedRefs"];
     assert_eq!(reasons.collect::<Vec<_>>(), expected);
 }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 
 use super::{GatewayPlan, created_at};
-use crate::change::{GatewayObjectChange as Change, ParentKind, RouteId};
-use crate::gateway_api::listeners::Listeners;
+use crate::change::{GatewayObjectChange as Change, ParentId, ParentKind, RouteId};
 use crate::gateway_api::routes::{self, RoutePlan};
 use crate::gateway_api::state::GatewayState;
 use crate::objects::GatewayObjects;
@@ -19,6 +18,15 @@ fn all_routes(objects: &dyn GatewayObjects) -> impl Iterator<Item = RouteId> {
         let routes = objects.routes(kind).into_iter();
         routes.map(move |route| (kind, ObjectName::of(&route.metadata)))
     })
+}
+
+fn all_parents(objects: &dyn GatewayObjects) -> impl Iterator<Item = ParentId> {
+    let (gateways, sets) = (
+        objects.gateways().into_iter(),
+        objects.listener_sets().into_iter(),
+    );
+    let gateways = gateways.map(|g| (ParentKind::Gateway, ObjectName::of(&g.metadata)));
+    gateways.chain(sets.map(|s| (ParentKind::ListenerSet, ObjectName::of(&s.metadata))))
 }
 
 /// The changes of other objects on which a route depends.
@@ -43,13 +51,6 @@ impl GatewayPlan {
         hosts: &mut BTreeSet<String>,
     ) {
         let listeners = self.gateway_api_state.listeners();
-        let affects_listeners = |change: &Change| match change {
-            Change::GatewayClasses | Change::Parent(_) | Change::Grants(_) => true,
-            Change::Namespace(_) => listeners.uses_namespace_selector,
-            Change::TimeElapsed => !listeners.referenced.secrets.is_empty(),
-            Change::Secret(_) | Change::ConfigMap(_) => listeners.referenced.contains(change),
-            _ => false,
-        };
         let mut affected = BTreeSet::new();
         for change in changes {
             match change {
@@ -58,52 +59,73 @@ impl GatewayPlan {
                 Change::Parent(id) | Change::ParentStatus(id) => {
                     self.touched.parents.insert(id.clone());
                 }
-                Change::Namespace(_) if !listeners.uses_namespace_selector => {}
+                Change::Namespace(_) if !listeners.uses_namespace_selector() => {}
                 Change::GatewayClasses => {
                     affected.extend(all_routes(objects).chain(self.route_dependents.all()));
                 }
                 _ => affected.extend(self.route_dependents.of(change)),
             }
         }
-        if are_ports_changed || changes.iter().any(affects_listeners) {
-            affected.extend(self.validate_listeners(objects, now, hosts));
-        }
+        let parents = self.affected_parents(changes, are_ports_changed, objects);
+        affected.extend(self.validate_listeners(parents, objects, now, hosts));
         self.set_routes(affected, objects, hosts);
         if changes.contains(&Change::GatewayClasses) || changes.contains(&Change::TimeElapsed) {
             self.touch_all(objects);
         }
     }
 
+    /// The Gateways and ListenerSets that have to be validated again.
+    fn affected_parents(
+        &self,
+        changes: &BTreeSet<Change>,
+        are_ports_changed: bool,
+        objects: &dyn GatewayObjects,
+    ) -> BTreeSet<ParentId> {
+        let mut parents = BTreeSet::new();
+        if are_ports_changed || changes.contains(&Change::GatewayClasses) {
+            parents.extend(all_parents(objects).chain(self.parent_dependents.all()));
+        }
+        for change in changes {
+            parents.extend(self.parent_dependents.of(change));
+            if let Change::Parent(id) = change {
+                parents.insert(id.clone());
+            }
+        }
+        let sets = parents.iter().map(|id| Change::Parent(id.clone()));
+        let sets = Vec::from_iter(sets.flat_map(|gateway| self.parent_dependents.of(&gateway)));
+        parents.extend(sets);
+        parents
+    }
+
     /// Returns the routes of the Gateways and ListenerSets that have changed.
     fn validate_listeners(
         &mut self,
+        parents: BTreeSet<ParentId>,
         objects: &dyn GatewayObjects,
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) -> Vec<RouteId> {
-        let new = Listeners::validate(objects, &self.ingress_ports(), now);
-        let old = &self.gateway_api_state.listeners().referenced;
-        self.references
-            .extend(old.symmetric_difference(&new.referenced));
-        let gateways_of_sets = |listeners: &Listeners, name: &ObjectName| {
-            Some((
-                ParentKind::Gateway,
-                listeners.sets.get(name)?.gateway.clone(),
-            ))
-        };
-        let (old, changed) = self.gateway_api_state.set_listeners(new, hosts);
+        let ports = self.ingress_ports();
+        let listeners = self.gateway_api_state.listeners_mut();
+        let update = listeners.update(parents, objects, &ports, now);
+        for (id, mut causes) in update.causes {
+            if listeners.has_parent(&id) {
+                causes.insert(Change::GatewayClasses);
+            }
+            let causes = self.parent_dependents.set(&id, causes).into_iter();
+            let is_reference = |c: &Change| matches!(c, Change::Secret(_) | Change::ConfigMap(_));
+            self.references.extend(causes.filter(is_reference));
+        }
         let mut routes = Vec::new();
-        for id in changed {
+        for (id, old) in update.changed {
             routes.extend(self.route_dependents.of(&Change::Parent(id.clone())));
+            let both = old.listeners.iter().chain(listeners.of_parent(&id));
+            hosts.extend(both.map(|listener| listener.hostname.clone()));
             if id.0 == ParentKind::ListenerSet {
-                let both = [&old, self.gateway_api_state.listeners()];
-                let gateways = both.into_iter().filter_map(|l| gateways_of_sets(l, &id.1));
+                let both = old.set.iter().chain(listeners.sets.get(&id.1));
+                let gateways = both.map(|set| (ParentKind::Gateway, set.gateway.clone()));
                 self.touched.parents.extend(gateways);
-            } else if old
-                .gateways
-                .get(&id.1)
-                .is_some_and(|g| g.client_certificate.is_some())
-            {
+            } else if old.gateway.is_some_and(|g| g.client_certificate.is_some()) {
                 // Its certificate may have been renewed.
                 let backends = self.backend_ref_counts.keys();
                 let own = backends.filter(|b| b.tls_client.as_ref() == Some(&id.1));
@@ -206,11 +228,7 @@ impl GatewayPlan {
     /// Has the status of every object checked, which repeats the writes that have failed.
     fn touch_all(&mut self, objects: &dyn GatewayObjects) {
         let touched = &mut self.touched;
-        let (gateways, sets) = (objects.gateways(), objects.listener_sets());
-        let gateways = gateways.iter().map(|g| (ParentKind::Gateway, &g.metadata));
-        let sets = sets.iter().map(|s| (ParentKind::ListenerSet, &s.metadata));
-        let parents = gateways.chain(sets);
-        (touched.parents).extend(parents.map(|(kind, metadata)| (kind, ObjectName::of(metadata))));
+        touched.parents.extend(all_parents(objects));
         touched.routes.extend(self.route_dependents.all());
         touched.tls_policies.extend(self.policy_dependents.all());
     }

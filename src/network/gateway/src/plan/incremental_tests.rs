@@ -41,7 +41,7 @@ fn random_object(kind: &str, random: &mut StdRng, [secret, config_map]: &[Value;
     let tls = json!({"certificateRefs": [{"name": name, "namespace": namespace}]});
     let listeners = json!([
         {"name": "a", "protocol": "HTTP", "port": pick(random, &[80, 81]), "allowedRoutes": from, "hostname": pick(random, &[None, Some(host)])},
-        {"name": "b", "protocol": "HTTPS", "port": 443, "allowedRoutes": from, "hostname": other_host, "tls": tls},
+        {"name": "b", "protocol": "HTTPS", "port": pick(random, &[443, 443, 81]), "allowedRoutes": from, "hostname": other_host, "tls": tls},
     ]);
     let parent_kind = pick(random, &["Gateway", "Gateway", "ListenerSet"]);
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": {"service": {"name": name, "port": {"number": 80}}}}]);
@@ -104,7 +104,7 @@ fn reports(plan: &GatewayPlan, objects: &FakeObjects) -> BTreeMap<GatewayObjectC
             format!("{:?}", (state.routes().get(id), plan.route_problems(id)))
         }
         GatewayObjectChange::Parent(id) => {
-            let all = state.listeners().all.iter();
+            let all = state.listeners().all();
             let own = all
                 .clone()
                 .filter(|l| l.parent == *id)
@@ -140,6 +140,28 @@ fn is_touched(touched: &Touched, change: &GatewayObjectChange) -> bool {
         GatewayObjectChange::Parent(id) => touched.parents.contains(id),
         GatewayObjectChange::TlsPolicy(name) => touched.tls_policies.contains(name),
         _ => true,
+    }
+}
+
+#[test]
+fn a_listener_that_crosses_the_limit_of_its_namespace_is_validated_again() {
+    let [class, _] = class_and_gateway(&json!([]));
+    let mut objects = FakeObjects::new([class]);
+    let mut plan = objects.plan();
+    let most = budget::NAMESPACE_LISTENERS_MAX - 1;
+    // `a` takes precedence.
+    for (name, count, valid_of_b) in [("b", 2, 2), ("a", most, 1), ("a", most + 2, 0), ("a", 1, 2)]
+    {
+        let listener = |i| json!({"name": format!("l{i}"), "protocol": "HTTP", "port": 80, "hostname": format!("{name}{i}.test")});
+        let spec = json!({"gatewayClassName": "kontiki", "listeners": Value::from_iter((0..count).map(listener))});
+        let gateway = json!({"metadata": {"namespace": "shop", "name": name}, "spec": spec});
+        let change = change_of("Gateway", objects.put("Gateway", gateway));
+        plan.update(&[change].into(), &objects, now());
+        let of_b = plan
+            .gateway_api_state()
+            .listeners()
+            .of_gateway(&ObjectName::new("shop", "b"));
+        assert_eq!(of_b.filter(|l| l.is_valid()).count(), valid_of_b);
     }
 }
 

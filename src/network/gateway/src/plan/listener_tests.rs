@@ -48,7 +48,7 @@ fn route_to_a(kind: &'static str, hostnames: &[&str]) -> Object {
 
 /// The reason of `Accepted` of each listener.
 fn accepted(plan: &GatewayPlan) -> Vec<&'static str> {
-    let all = plan.gateway_api_state().listeners().all.iter();
+    let all = plan.gateway_api_state().listeners().all();
     all.map(|listener| listener.conditions()[0].reason)
         .collect()
 }

@@ -1,16 +1,235 @@
-//! Finds the listeners that cannot share their port with an earlier one. No I/O.
+//! Finds the listeners that cannot share their port with an earlier one. After a change it checks
+//! only those that have a port and a hostname in common with a changed one. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Listener, ListenerMode, refused};
-use crate::config::{ProxyListener, SocketPort};
+use super::listener::{
+    HOSTNAME_CONFLICT, Listener, ListenerMode, PROTOCOL_CONFLICT, Rank, refused,
+};
+use crate::config::{ListenerProtocol, SocketPort};
 use crate::gateway_api::condition::Condition;
-use crate::gateway_api::hostname_intersection;
+use crate::gateway_api::{covering_wildcards, hostname_intersection};
+use crate::views::ObjectName;
 
-const PROTOCOL_CONFLICT: &str = "ProtocolConflict";
-const HOSTNAME_CONFLICT: &str = "HostnameConflict";
-/// The reasons for which a listener is `Conflicted`.
-pub(super) const REASONS: [&str; 2] = [PROTOCOL_CONFLICT, HOSTNAME_CONFLICT];
+/// Where listeners compete: first within their Gateway, and the winners for the nodes' sockets.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Place {
+    Gateway(ObjectName, SocketPort),
+    Nodes(SocketPort),
+}
+
+/// Listeners of different classes cannot share a port, whatever their hostnames are: a protocol,
+/// and the Gateway if it has its own address.
+type Class = (ListenerProtocol, Option<ObjectName>);
+
+/// The order of precedence in a place. Gateways come first, so that their results are final.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Turn {
+    Gateway(Rank),
+    /// The service proxy gives a node port to its Service in any case, so one with its own address
+    /// comes first, and then the one that has had its port for the longest time.
+    Nodes(bool, String, Rank),
+}
+
+impl Turn {
+    fn in_gateway(listener: &Listener) -> Turn {
+        Turn::Gateway(listener.rank.clone())
+    }
+
+    fn on_nodes(listener: &Listener) -> Turn {
+        let (since, rank) = (listener.since.clone(), listener.rank.clone());
+        Turn::Nodes(!listener.has_own_address, since, rank)
+    }
+
+    fn rank(&self) -> &Rank {
+        let (Turn::Gateway(rank) | Turn::Nodes(.., rank)) = self;
+        rank
+    }
+
+    /// Where the listener competes in this turn, if it does.
+    fn seat(&self, listener: &Listener) -> Option<(Place, Class)> {
+        let protocol = listener.mode?.protocol();
+        let place = match self {
+            Turn::Gateway(_) => Place::Gateway(listener.gateway.clone(), listener.public_port()?),
+            Turn::Nodes(..) => Place::Nodes(protocol.port(listener.socket_port?)),
+        };
+        let owner = listener.has_own_address.then(|| listener.gateway.clone());
+        Some((place, (protocol, owner)))
+    }
+}
+
+/// The listeners of one class in a place, by their reversed hostnames: those that a wildcard
+/// matches follow it.
+type ByHostname = BTreeMap<String, BTreeSet<Turn>>;
+
+fn reversed(hostname: &str) -> String {
+    hostname.chars().rev().collect()
+}
+
+/// The listeners that compete, and those that have to be checked.
+#[derive(Debug, Default)]
+pub(super) struct Conflicts {
+    places: BTreeMap<Place, BTreeMap<Class, ByHostname>>,
+    due: BTreeSet<Turn>,
+    /// The listeners whose overlap with others may have changed.
+    overlaps_due: BTreeSet<Rank>,
+}
+
+impl Conflicts {
+    /// Enters a new listener.
+    pub(super) fn add(&mut self, listener: &Listener) {
+        if listener.has_claim() {
+            self.enter(Turn::in_gateway(listener), listener);
+        }
+    }
+
+    /// Withdraws a listener.
+    pub(super) fn remove(&mut self, listener: &Listener) {
+        self.leave(&Turn::in_gateway(listener), listener);
+        self.leave(&Turn::on_nodes(listener), listener);
+    }
+
+    fn enter(&mut self, turn: Turn, listener: &Listener) {
+        let Some((place, class)) = turn.seat(listener) else {
+            return;
+        };
+        let hostnames = self
+            .places
+            .entry(place)
+            .or_default()
+            .entry(class)
+            .or_default();
+        hostnames
+            .entry(reversed(&listener.hostname))
+            .or_default()
+            .insert(turn.clone());
+        self.check_rivals(&turn, listener);
+        self.due.insert(turn);
+    }
+
+    fn leave(&mut self, turn: &Turn, listener: &Listener) {
+        let hostname = reversed(&listener.hostname);
+        if let Some((place, class)) = turn.seat(listener)
+            && let Some(classes) = self.places.get_mut(&place)
+            && let Some(hostnames) = classes.get_mut(&class)
+            && let Some(turns) = hostnames.get_mut(&hostname)
+            && turns.remove(turn)
+        {
+            if turns.is_empty() {
+                hostnames.remove(&hostname);
+            }
+            classes.retain(|_, hostnames| !hostnames.is_empty());
+            if classes.is_empty() {
+                self.places.remove(&place);
+            }
+            self.due.remove(turn);
+            self.check_rivals(turn, listener);
+        }
+    }
+
+    /// The others in the listener's place that have another class, or some of its hostnames.
+    fn rivals<'a>(
+        &'a self,
+        turn: &'a Turn,
+        listener: &Listener,
+    ) -> impl Iterator<Item = &'a Turn> + use<'a> {
+        let (place, class) = turn.seat(listener).unzip();
+        let classes = place.and_then(|place| self.places.get(&place));
+        let own = classes
+            .zip(class.as_ref())
+            .and_then(|(all, class)| all.get(class));
+        let others = classes.into_iter().flatten();
+        let others = others.filter(move |(other, _)| Some(*other) != class.as_ref());
+        let hostname = &listener.hostname;
+        let wider = covering_wildcards(hostname).into_iter();
+        let wider = wider.filter_map(move |name| own?.get(&reversed(&name)));
+        let start = reversed(hostname.trim_start_matches('*'));
+        let is_wildcard = hostname.is_empty() || hostname.starts_with('*');
+        let matched = own
+            .map(|own| own.range(start.clone()..))
+            .into_iter()
+            .flatten();
+        let matched = matched.take_while(move |(name, _)| match is_wildcard {
+            true => name.starts_with(&start),
+            false => **name == start,
+        });
+        let all = (wider.chain(matched.map(|(_, turns)| turns)))
+            .chain(others.flat_map(|(_, hostnames)| hostnames.values()));
+        all.flatten().filter(move |other| *other != turn)
+    }
+
+    /// Has those checked for which a change of this listener can matter.
+    fn check_rivals(&mut self, turn: &Turn, listener: &Listener) {
+        let rivals = Vec::from_iter(self.rivals(turn, listener).cloned());
+        if matches!(turn, Turn::Gateway(_)) && terminates_tls(listener) {
+            let all = rivals.iter().chain([turn]);
+            self.overlaps_due.extend(all.map(|t| t.rank().clone()));
+        }
+        self.due
+            .extend(rivals.into_iter().filter(|rival| rival > turn));
+    }
+
+    /// Decides for the listeners that are due. `changing` gets each before it is changed.
+    pub(super) fn resolve(
+        &mut self,
+        all: &mut BTreeMap<Rank, Listener>,
+        mut changing: impl FnMut(&Listener),
+    ) {
+        while let Some(turn) = self.due.pop_first() {
+            let (listener, stage) = (
+                &all[turn.rank()],
+                usize::from(matches!(turn, Turn::Nodes(..))),
+            );
+            let conflict = [conflict_in_gateway, conflict_on_nodes][stage];
+            let earlier = self.rivals(&turn, listener).filter(|rival| **rival < turn);
+            let refusals = earlier.filter_map(|rival| {
+                let other = Some(&all[rival.rank()]).filter(|l| l.conflicts[stage].is_none())?;
+                Some((rival, conflict(other, listener)?))
+            });
+            let refusal = refusals
+                .min_by_key(|(rival, _)| *rival)
+                .map(|(_, refusal)| refusal);
+            let is_changed = listener.conflicts[stage] != refusal;
+            if is_changed {
+                self.check_rivals(&turn, listener);
+                changing(listener);
+            }
+            match (stage, &refusal) {
+                (0, None) => self.enter(Turn::on_nodes(listener), listener),
+                (0, Some(_)) => self.leave(&Turn::on_nodes(listener), listener),
+                _ => {}
+            }
+            if let Some(listener) = all.get_mut(turn.rank()).filter(|_| is_changed) {
+                listener.conflicts[stage..].fill(None);
+                listener.conflicts[stage] = refusal;
+            }
+        }
+        for rank in std::mem::take(&mut self.overlaps_due) {
+            let Some(listener) = all.get(&rank) else {
+                continue;
+            };
+            let turn = Turn::in_gateway(listener);
+            let serves_tls =
+                |l: &Listener| l.may_claim() && l.conflicts[0].is_none() && terminates_tls(l);
+            let overlaps = |l: &Listener| serves_tls(l) && hostnames_overlap(l, listener);
+            let has_overlap = serves_tls(listener)
+                && self
+                    .rivals(&turn, listener)
+                    .any(|t| overlaps(&all[t.rank()]));
+            if let Some(listener) = all
+                .get_mut(&rank)
+                .filter(|l| l.has_overlapping_hostname != has_overlap)
+            {
+                changing(listener);
+                listener.has_overlapping_hostname = has_overlap;
+            }
+        }
+    }
+}
+
+fn terminates_tls(listener: &Listener) -> bool {
+    listener.mode.is_some_and(ListenerMode::terminates_tls)
+}
 
 fn has_other_protocol(a: &Listener, b: &Listener) -> bool {
     a.mode.map(ListenerMode::protocol) != b.mode.map(ListenerMode::protocol)
@@ -18,28 +237,6 @@ fn has_other_protocol(a: &Listener, b: &Listener) -> bool {
 
 fn hostnames_overlap(a: &Listener, b: &Listener) -> bool {
     hostname_intersection(&a.hostname, &b.hostname).is_some()
-}
-
-/// Refuses each listener that `conflict` finds in conflict with an earlier one of the same key.
-/// Returns the others, by key.
-fn refuse_later<K: Ord>(
-    all: &mut [Listener],
-    order: Vec<usize>,
-    key: impl Fn(&Listener) -> Option<K>,
-    conflict: impl Fn(&Listener, &Listener) -> Option<Condition>,
-) -> BTreeMap<K, Vec<usize>> {
-    let mut accepted: BTreeMap<K, Vec<usize>> = BTreeMap::new();
-    for i in order {
-        let Some(key) = key(&all[i]).filter(|_| all[i].has_claim()) else {
-            continue;
-        };
-        let earlier = accepted.entry(key).or_default();
-        match earlier.iter().find_map(|j| conflict(&all[*j], &all[i])) {
-            Some(refusal) => all[i].refusal = Some(refusal),
-            None => earlier.push(i),
-        }
-    }
-    accepted
 }
 
 /// Within a Gateway the most specific hostname gets a connection, so only equal ones conflict.
@@ -82,40 +279,4 @@ fn conflict_on_nodes(earlier: &Listener, later: &Listener) -> Option<Condition> 
         later.port
     );
     Some(refused(reason, message))
-}
-
-fn socket_port(listener: &Listener) -> Option<SocketPort> {
-    Some(listener.mode?.protocol().port(listener.socket_port?))
-}
-
-/// Refuses the listeners that conflict with Ingresses, with an earlier listener of their Gateway,
-/// or with an older one of another Gateway.
-pub(super) fn refuse_conflicting(
-    all: &mut [Listener],
-    ingress_ports: &BTreeMap<SocketPort, ProxyListener>,
-) {
-    for listener in all.iter_mut().filter(|listener| listener.has_claim()) {
-        let protocol = listener.mode.map(ListenerMode::protocol);
-        let of_ingresses =
-            socket_port(listener).and_then(|port| ingress_ports.get_key_value(&port));
-        if let Some((port, ingresses)) = of_ingresses
-            && (listener.has_own_address || Some(ingresses.protocol) != protocol)
-        {
-            let message = format!("Ingresses have port {port} of the nodes for another protocol");
-            listener.refusal = Some(refused(PROTOCOL_CONFLICT, message));
-        }
-    }
-    let mut order = Vec::from_iter(0..all.len());
-    let key = |listener: &Listener| Some((listener.gateway.clone(), listener.public_port()?));
-    for mut of_port in refuse_later(all, order.clone(), key, conflict_in_gateway).into_values() {
-        of_port.retain(|i| all[*i].mode.is_some_and(ListenerMode::terminates_tls));
-        for i in &of_port {
-            let mut others = of_port.iter().filter(|j| *j != i);
-            all[*i].has_overlapping_hostname =
-                others.any(|j| hostnames_overlap(&all[*i], &all[*j]));
-        }
-    }
-    // The service proxy gives a node port to its Service in any case.
-    order.sort_by_key(|i| (!all[*i].has_own_address, &all[*i].since));
-    refuse_later(all, order, socket_port, conflict_on_nodes);
 }
