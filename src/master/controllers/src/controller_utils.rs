@@ -12,6 +12,7 @@ mod int_or_percent;
 mod pod_control;
 mod pod_index;
 // Limits how often a workload with many pods is reconciled.
+mod own_writes;
 mod reconcile_throttle;
 mod revision_history;
 mod selector_index;
@@ -23,6 +24,7 @@ pub(crate) use controller_ref_manager::{
 };
 pub(crate) use hash::name_suffix_hash;
 pub(crate) use int_or_percent::{Rounding, scaled_value};
+pub(crate) use own_writes::OwnWrites;
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{
     add_controller_indexer, add_node_indexer, add_pod_indexers, add_pvc_indexer, controlled_by,

@@ -8,11 +8,11 @@ use kontiki_api::catalogue::known;
 use kontiki_api::model;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_json::Value;
-use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
+use kontiki_reconcile::{Action, CallError, Informer, NO_SUBRESOURCE, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::ReconcileThrottle;
+use crate::controller_utils::{OwnWrites, ReconcileThrottle};
 use crate::discovery::endpoint_utils::{
     enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
 };
@@ -34,6 +34,7 @@ struct EndpointsController {
     services: Informer<Service>,
     pods: Informer<Pod>,
     endpoints: CachedClient<Endpoints>,
+    own_writes: OwnWrites,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
 }
@@ -44,13 +45,15 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     let pods = context.informer::<Pod>(known::pods());
     let endpoints = context.cached_client::<Endpoints>(known::endpoints(), MANAGER);
     let queue = queue_of_keys(&services);
-    let q = queue.clone();
-    endpoints.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
+    let own_writes = OwnWrites::new(&queue);
+    let writes = own_writes.clone();
+    endpoints.add_event_handler(move |e| writes.observe(key_of(&e.object().metadata), e));
     enqueue_services_of_pods(&queue, &services, &pods);
     let controller = EndpointsController {
         services,
         pods,
         endpoints,
+        own_writes,
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
     };
@@ -62,7 +65,7 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let (mut subsets, mut capacity, mut truncated) = (Vec::new(), ADDRESSES_MAX, false);
     for (ports, mut endpoints) in group_endpoints_by_ports(service, pods) {
         // Ready addresses come first, so that truncation drops unready addresses first.
-        endpoints.sort_by_key(|(e, ready)| (!ready, e.addresses.clone()));
+        endpoints.sort_by(|a, b| (!a.1, &a.0.addresses).cmp(&(!b.1, &b.0.addresses)));
         truncated |= endpoints.len() > capacity;
         endpoints.truncate(capacity);
         capacity -= endpoints.len();
@@ -111,6 +114,7 @@ impl Reconciler<ControllerKey> for EndpointsController {
         if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
+        let writes = self.own_writes.begin(key);
         let current = self.endpoints.get(&key.0, &key.1);
         let Some(service) = self.services.get(&key.0, &key.1) else {
             let is_managed = |e: &Endpoints| {
@@ -150,7 +154,7 @@ impl Reconciler<ControllerKey> for EndpointsController {
                     },
                     "subsets": subsets,
                 });
-                self.endpoints.create(&key.0, &body).await.map(drop)
+                self.endpoints.create(&key.0, &body).await.map(Some)
             }
             Some(e) => {
                 let m = &e.metadata;
@@ -166,13 +170,17 @@ impl Reconciler<ControllerKey> for EndpointsController {
                     },
                     "subsets": subsets,
                 });
-                self.endpoints.patch(&e, patch).await
+                self.endpoints
+                    .patch_subresource(&e, NO_SUBRESOURCE, patch)
+                    .await
             }
         };
         match written {
-            Err(e) if !is_namespace_terminating(&e) => Err(e),
-            _ => Ok(Action::AwaitChange),
+            Ok(written) => writes.record(written.as_ref()),
+            Err(e) if is_namespace_terminating(&e) => {}
+            Err(e) => return Err(e),
         }
+        Ok(Action::AwaitChange)
     }
 }
 

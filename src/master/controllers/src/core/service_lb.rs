@@ -82,14 +82,19 @@ pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
             q.add(key_of(&service.metadata));
         }
     });
-    let (q, s) = (queue.clone(), services.informer.clone());
+    let (q, s, has_pool) = (
+        queue.clone(),
+        services.informer.clone(),
+        config.pool.is_some(),
+    );
     nodes.add_event_handler(move |e| {
-        if let InformerEvent::Updated { old, new } = e
-            && (ingress_node(old), used_ports(old)) == (ingress_node(new), used_ports(new))
-        {
-            return;
+        let is_update = matches!(e, InformerEvent::Updated { .. });
+        if !is_update || e.changes(ingress_node) {
+            enqueue(&q, &s, |_| true);
+        } else if !has_pool && e.changes(used_ports) {
+            // A port that a node uses is kept only from Services that have no address yet.
+            enqueue(&q, &s, plan::is_pending);
         }
-        enqueue_all(&q, &s);
     });
     for part in &slices {
         let (q, s) = (queue.clone(), services.informer.clone());
@@ -144,11 +149,15 @@ impl Reconciler<ControllerKey> for Withdrawal {
     }
 }
 
-fn enqueue_all(queue: &WorkQueue<ControllerKey>, services: &Informer<Service>) {
+fn enqueue(
+    queue: &WorkQueue<ControllerKey>,
+    services: &Informer<Service>,
+    is_due: fn(&Service) -> bool,
+) {
     for service in services
         .list()
         .iter()
-        .filter(|s| plan::is_managed_load_balancer(s))
+        .filter(|s| plan::is_managed_load_balancer(s) && is_due(s))
     {
         queue.add(key_of(&service.metadata));
     }
@@ -199,7 +208,10 @@ impl Reconciler<ControllerKey> for ServiceLbController {
                 pool: self.config.pool,
                 host_ports: self.config.host_ports.clone(),
                 node_ports: self.config.node_ports,
-                used_ports: nodes.iter().flat_map(|n| used_ports(n)).collect(),
+                used_ports: match self.config.pool {
+                    Some(_) => BTreeSet::new(),
+                    None => nodes.iter().flat_map(|n| used_ports(n)).collect(),
+                },
             };
             let endpoint_nodes = self.nodes_with_endpoints(key);
             let mut plan = plan::plan(&service, &endpoint_nodes, &cluster);

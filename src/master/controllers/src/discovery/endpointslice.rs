@@ -8,18 +8,22 @@ use std::collections::HashMap;
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::model;
+use kontiki_json::Value;
 use kontiki_reconcile::{
-    Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
+    Action, CallError, EventRecorder, Informer, InformerEvent, NO_SUBRESOURCE, ObjectRef,
+    Reconciler, WorkQueue,
 };
 use parking_lot::Mutex;
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::{Owner, ReconcileThrottle, add_node_indexer, pods_on_node};
+use crate::controller_utils::{
+    OwnWrites, Owner, ReconcileThrottle, add_node_indexer, pods_on_node,
+};
 use crate::discovery::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
     should_pod_be_in_endpoints,
 };
-use crate::discovery::managed_endpointslices::ManagedEndpointSlices;
+use crate::discovery::managed_endpointslices::{ManagedEndpointSlices, service_of};
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
 use crate::views::{NodeView, Pod, Service};
 use crate::writes::{is_namespace_terminating, replace_map_patch};
@@ -37,6 +41,7 @@ struct EndpointSliceController {
     pods: Informer<Pod>,
     nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
+    own_writes: OwnWrites,
     recorder: EventRecorder,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
@@ -52,8 +57,13 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     let nodes = context.informer::<NodeView>(known::nodes());
     let slices = ManagedEndpointSlices::managed_by(context, MANAGED_BY_VALUE, FIELD_MANAGER);
     let queue = queue_of_keys(&services);
-    let q = queue.clone();
-    slices.add_slice_change_handler(move |key| q.add(key));
+    let own_writes = OwnWrites::new(&queue);
+    let writes = own_writes.clone();
+    slices.add_event_handler(move |e| {
+        if let Some(key) = service_of(e.object()) {
+            writes.observe(key, e);
+        }
+    });
     enqueue_services_of_pods(&queue, &services, &pods);
     // The zone of an endpoint is the zone of its node.
     add_node_indexer(&pods);
@@ -71,6 +81,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         pods,
         nodes,
         slices,
+        own_writes,
         recorder: context.recorder("endpoint-slice-controller"),
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
@@ -138,9 +149,10 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
         let mut desired = plan::desired_endpoints(&service, &pods, &zone_of);
         let hint_results = plan::topology::is_enabled(&service)
             .then(|| plan::topology::add_hints(&mut desired, &self.nodes.list(), &slices));
+        let writes = self.own_writes.begin(key);
         for command in plan::plan(&service, &desired, &slices) {
             match self.execute(&service, command).await {
-                Ok(()) => {}
+                Ok(written) => writes.record(written.as_ref()),
                 Err(e) if is_namespace_terminating(&e) => return Ok(Action::AwaitChange),
                 Err(e) => {
                     if !e.is_conflict() {
@@ -193,11 +205,12 @@ impl EndpointSliceController {
         self.hint_results.lock().insert(key.clone(), results);
     }
 
+    /// Returns the slice that it has written.
     async fn execute(
         &self,
         service: &Service,
         command: EndpointSliceCommand,
-    ) -> Result<(), CallError> {
+    ) -> Result<Option<Value>, CallError> {
         match command {
             EndpointSliceCommand::Create {
                 address_type,
@@ -215,7 +228,7 @@ impl EndpointSliceController {
                     },
                     "addressType": address_type, "ports": ports, "endpoints": endpoints,
                 });
-                self.slices.create(&m.namespace, &slice).await.map(drop)
+                self.slices.create(&m.namespace, &slice).await.map(Some)
             }
             EndpointSliceCommand::Update { slice, endpoints } => {
                 let old_labels = slice.metadata.labels.keys();
@@ -224,9 +237,13 @@ impl EndpointSliceController {
                     "metadata": {"labels": labels},
                     "endpoints": endpoints,
                 });
-                self.slices.patch(&slice, patch).await
+                self.slices
+                    .patch_subresource(&slice, NO_SUBRESOURCE, patch)
+                    .await
             }
-            EndpointSliceCommand::Delete(slice) => self.slices.delete_if_same_uid(&slice).await,
+            EndpointSliceCommand::Delete(slice) => {
+                self.slices.delete_if_same_uid(&slice).await.map(|()| None)
+            }
         }
     }
 }

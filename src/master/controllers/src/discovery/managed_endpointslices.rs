@@ -90,7 +90,8 @@ impl ManagedEndpointSlices {
     }
 }
 
-fn service_of(slice: &EndpointSlice) -> Option<ControllerKey> {
+/// The Service of a slice.
+pub(super) fn service_of(slice: &EndpointSlice) -> Option<ControllerKey> {
     let name = slice.metadata.labels.get(SERVICE_NAME_LABEL)?;
     Some((slice.metadata.namespace.clone(), name.clone()))
 }

@@ -3,7 +3,7 @@
 
 pub(super) mod topology;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -124,15 +124,15 @@ fn plan_group(
     slices: &[Arc<EndpointSlice>],
     commands: &mut Vec<EndpointSliceCommand>,
 ) {
-    let mut remaining = desired.clone();
+    let mut remaining = BTreeMap::from_iter(desired.iter().map(|(uid, e)| (uid.as_str(), e)));
     // The endpoints that each slice keeps, and whether the slice has to be written.
-    let mut planned: Vec<(Arc<EndpointSlice>, Vec<Endpoint>, bool)> = Vec::new();
+    let mut planned: Vec<(Arc<EndpointSlice>, Vec<&Endpoint>, bool)> = Vec::new();
     for s in slices {
         let (mut endpoints, mut changed) = (Vec::new(), !has_current_labels(service, s));
         for e in &s.endpoints {
             match remaining.remove(pod_uid(e)) {
                 Some(new) => {
-                    changed |= new != *e;
+                    changed |= new != e;
                     endpoints.push(new);
                 }
                 None => changed = true,
@@ -140,7 +140,7 @@ fn plan_group(
         }
         planned.push((s.clone(), endpoints, changed));
     }
-    let mut remaining: Vec<Endpoint> = remaining.into_values().collect();
+    let mut remaining: Vec<&Endpoint> = remaining.into_values().collect();
     // Endpoints are added to slices that are written anyway, then to the fullest ones, so that few
     // slices are written.
     planned.sort_by_key(|(_, e, changed)| (!changed, std::cmp::Reverse(e.len())));
@@ -157,6 +157,7 @@ fn plan_group(
     while !remaining.is_empty() {
         let endpoints = remaining
             .drain(..SLICE_ENDPOINTS_MAX.min(remaining.len()))
+            .cloned()
             .collect();
         commands.push(EndpointSliceCommand::Create {
             address_type: group.0.as_str().into(),
@@ -177,6 +178,7 @@ fn plan_group(
         if endpoints.is_empty() && !std::mem::take(&mut keep_empty) {
             commands.push(EndpointSliceCommand::Delete(slice));
         } else if changed {
+            let endpoints = endpoints.into_iter().cloned().collect();
             commands.push(EndpointSliceCommand::Update { slice, endpoints });
         }
     }
@@ -319,7 +321,7 @@ pub fn group_endpoints_by_ports(
 ) -> BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> {
     let mut groups: BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> = BTreeMap::new();
     let family = families(service).into_iter().next().unwrap_or_default();
-    let mut seen_uids: HashMap<String, ()> = HashMap::new();
+    let mut seen_uids = HashSet::new();
     for pod in pods {
         let Some(ip) = address(pod, &family) else {
             continue;
@@ -329,7 +331,7 @@ pub fn group_endpoints_by_ports(
         if pod.metadata.is_deleting() && !service.spec.publish_not_ready_addresses {
             continue;
         }
-        if seen_uids.insert(pod.metadata.uid.clone(), ()).is_none() {
+        if seen_uids.insert(&pod.metadata.uid) {
             let e = endpoint(service, pod, ip, &|_| None);
             let ready = e.conditions.ready == Some(true);
             groups
