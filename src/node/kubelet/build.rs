@@ -4,6 +4,7 @@
 fn main() {
     let client_files = [
         "cri.proto",
+        "containerd_content.proto",
         "containerd_events.proto",
         "containerd_snapshots.proto",
         "csi.proto",
@@ -43,6 +44,10 @@ fn main() {
         .build_client(false)
         .generate_default_stubs(true)
         .extern_path(".runtime.v1", "crate::runtime::cri::v1")
+        .extern_path(
+            ".containerd.services.content.v1",
+            "crate::runtime::cri::content",
+        )
         .extern_path(
             ".containerd.services.events.v1",
             "crate::runtime::cri::containerd",

@@ -1,12 +1,11 @@
 //! Selects the registry credentials for an image from pull secrets and from the node's credentials
 //! file.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::Deserialize;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use kontiki_json::{Map, Value};
 
 use crate::images::reference::ImageReference;
 use crate::images::registry_mirrors;
@@ -16,20 +15,16 @@ use crate::runtime::cri::v1 as cri;
 /// The maximum number of credentials that are tried for an image. Further credentials are ignored.
 const CANDIDATES_MAX: usize = 16;
 
-#[derive(Deserialize)]
-struct DockerConfig {
-    #[serde(default)]
-    auths: BTreeMap<String, DockerAuth>,
-}
-
-#[derive(Deserialize, Default)]
-#[serde(default)]
-struct DockerAuth {
-    username: String,
-    password: String,
-    auth: String,
-    identitytoken: String,
-    registrytoken: String,
+/// Why the data of a pull secret, or one of its logins, cannot be used. No message quotes it.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages say it")]
+pub enum LoginError {
+    #[error("it has neither the key .dockerconfigjson nor .dockercfg")]
+    NoKey,
+    #[error("it is not JSON with an object of registries")]
+    NoRegistries,
+    #[error("`auth` of {0} is not the base64 of USER:PASSWORD")]
+    Auth(String),
 }
 
 /// The node's own credentials in the form of a pull secret, if it has any.
@@ -46,17 +41,10 @@ pub fn for_image<'a>(
 ) -> Vec<cri::AuthConfig> {
     let mut found = Vec::new();
     for data in secrets {
-        let parsed = if let Some(json) = data.get(".dockerconfigjson") {
-            serde_json::from_slice::<DockerConfig>(json).map(|c| c.auths)
-        } else if let Some(json) = data.get(".dockercfg") {
-            serde_json::from_slice(json)
-        } else {
-            continue;
-        };
-        for (server, entry) in parsed.unwrap_or_default() {
-            let prefix = image_prefix(&server);
+        for (server, entry) in &registries(data).unwrap_or_default() {
+            let prefix = image_prefix(server);
             if matches(&prefix, image) {
-                found.push((prefix, auth_config(entry, image.registry)));
+                found.extend(auth_config(entry, image.registry).map(|auth| (prefix, auth)));
             }
         }
     }
@@ -64,6 +52,51 @@ pub fn for_image<'a>(
     found.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
     let credentials = found.into_iter().map(|(_, auth)| auth);
     credentials.take(CANDIDATES_MAX).collect()
+}
+
+/// The first reason for which [`for_image`] skips a pull secret, or one of its logins.
+pub fn check(data: &ConfigData) -> Result<(), LoginError> {
+    let registries = registries(data)?;
+    let invalid = registries.iter().find(|(_, entry)| login(entry).is_none());
+    invalid.map_or(Ok(()), |(server, _)| Err(LoginError::Auth(server.clone())))
+}
+
+/// The entries of a Docker configuration, by server.
+fn registries(data: &ConfigData) -> Result<Map, LoginError> {
+    let parse = |json: &Vec<u8>| serde_json::from_slice::<Value>(json).unwrap_or_default();
+    let registries = match data.get(".dockerconfigjson") {
+        Some(json) => field(&parse(json), "auths").cloned().unwrap_or_default(),
+        None => parse(data.get(".dockercfg").ok_or(LoginError::NoKey)?),
+    };
+    registries
+        .as_object()
+        .cloned()
+        .ok_or(LoginError::NoRegistries)
+}
+
+/// As in Go, the case of the name does not matter, and null is absent.
+fn field<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let mut fields = object.as_object()?.iter();
+    let found = fields.find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_null());
+    found.map(|(_, value)| value)
+}
+
+fn text_field(object: &Value, name: &str) -> String {
+    field(object, name)
+        .and_then(Value::as_str)
+        .unwrap_or_default()
+        .to_owned()
+}
+
+/// The user and the password of an entry. `auth` takes precedence; `None` if it is invalid.
+fn login(entry: &Value) -> Option<(String, String)> {
+    let auth = text_field(entry, "auth").replace(['\r', '\n', ' ', '='], "");
+    if auth.is_empty() {
+        return Some((text_field(entry, "username"), text_field(entry, "password")));
+    }
+    let decoded = String::from_utf8(STANDARD_NO_PAD.decode(auth).ok()?).ok()?;
+    let (user, password) = decoded.split_once(':')?;
+    Some((user.to_owned(), password.trim_end_matches('\0').to_owned()))
 }
 
 /// Whether credentials for `REGISTRY[/PATH]` are meant for the image. Each part of the registry's
@@ -104,47 +137,40 @@ pub(super) fn image_prefix(server: &str) -> String {
         .trim_start_matches("https://")
         .trim_start_matches("http://")
         .trim_end_matches('/');
-    let s = s
-        .strip_suffix("/v1")
-        .or_else(|| s.strip_suffix("/v2"))
-        .unwrap_or(s);
-    if s == "index.docker.io" {
-        "docker.io".to_owned()
+    let mut parts = s.split('/').peekable();
+    let registry = parts.next().unwrap_or_default();
+    let registry = if registry == "index.docker.io" {
+        "docker.io"
     } else {
-        s.to_owned()
-    }
+        registry
+    };
+    // The version of the registry's API is no part of an image's name.
+    parts.next_if(|part| ["v1", "v2"].contains(part));
+    Vec::from_iter([registry].into_iter().chain(parts)).join("/")
 }
 
-fn auth_config(entry: DockerAuth, registry: &str) -> cri::AuthConfig {
-    let decoded = BASE64
-        .decode(&entry.auth)
-        .ok()
-        .and_then(|b| String::from_utf8(b).ok());
-    let (user, password) = decoded
-        .as_deref()
-        .and_then(|d| d.split_once(':'))
-        .unwrap_or_default();
-    cri::AuthConfig {
-        username: if entry.username.is_empty() {
-            user.to_owned()
-        } else {
-            entry.username
-        },
-        password: if entry.password.is_empty() {
-            password.trim_end_matches('\0').to_owned()
-        } else {
-            entry.password
-        },
+fn auth_config(entry: &Value, registry: &str) -> Option<cri::AuthConfig> {
+    let (mut username, password) = login(entry)?;
+    let identity_token = text_field(entry, "identitytoken");
+    if password.is_empty() && !identity_token.is_empty() {
+        // `az acr login` writes both, and containerd ignores a token beside a user.
+        username.clear();
+    }
+    Some(cri::AuthConfig {
+        username,
+        password,
         auth: String::new(),
         // Without an address, containerd offers the credentials to every host of the pull.
         server_address: format!("https://{}", registry_mirrors::host_of(registry)),
-        identity_token: entry.identitytoken,
-        registry_token: entry.registrytoken,
-    }
+        identity_token,
+        registry_token: text_field(entry, "registrytoken"),
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use base64::engine::general_purpose::STANDARD as BASE64;
+
     use super::*;
 
     fn credentials_for(image: &str, data: &ConfigData) -> Vec<String> {
@@ -183,6 +209,50 @@ mod tests {
         ] {
             assert!(credentials_for(other, &data).is_empty(), "{other}");
         }
+    }
+
+    fn secret(json: &str) -> ConfigData {
+        [(".dockerconfigjson".to_owned(), json.into())].into()
+    }
+
+    #[test]
+    fn the_forms_that_upstream_reads_give_the_same_login() {
+        for entries in [
+            r#""r.example": {"auth": "dTpwdw=="}"#,
+            r#""r.example": {"auth": "dTpwdw"}"#,
+            r#""r.example": {"auth": "dTpw\r\ndw==\n"}"#,
+            r#""r.example": {"username": "u", "password": "pw", "auth": null}"#,
+            r#""r.example": {"Username": "u", "PASSWORD": "pw"}"#,
+            r#""r.example": {"username": "u", "password": "former", "auth": "dTpwdw=="}"#,
+            r#""r.example": {"auth": "dTpwdw=="}, "b.example": {"username": null}, "c": null"#,
+            r#""https://r.example/v2/team/": {"auth": "dTpwdw=="}"#,
+        ] {
+            let data = secret(&format!(r#"{{"Auths": {{{entries}}}}}"#));
+            assert_eq!(
+                credentials_for("r.example/team/app", &data),
+                ["u:pw"],
+                "{entries}"
+            );
+            assert_eq!(check(&data), Ok(()), "{entries}");
+        }
+    }
+
+    #[test]
+    fn an_identity_token_goes_without_a_user() {
+        let data = secret(r#"{"auths": {"r.example": {"auth": "dTo=", "identitytoken": "t"}}}"#);
+        let image = ImageReference::parse("r.example/app").expect("valid");
+        let found = &for_image(&image, [&data].into_iter())[0];
+        assert_eq!((&*found.username, &*found.identity_token), ("", "t"));
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_named() {
+        assert_eq!(check(&ConfigData::default()), Err(LoginError::NoKey));
+        for json in ["{", r#"{"r.example": {}}"#] {
+            assert_eq!(check(&secret(json)), Err(LoginError::NoRegistries));
+        }
+        let data = secret(r#"{"auths": {"r.example": {"auth": "u:pw"}}}"#);
+        assert_eq!(check(&data), Err(LoginError::Auth("r.example".into())));
     }
 
     #[test]

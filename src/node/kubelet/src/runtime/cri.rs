@@ -28,16 +28,21 @@ crate::generated::generated_module! {
     pub(crate) mod snapshots = "containerd.services.snapshots.v1";
 }
 
+crate::generated::generated_module! {
+    /// The generated messages of containerd's content store.
+    pub(crate) mod content = "containerd.services.content.v1";
+}
+
 pub mod events;
 // Exposes the layers of an image as host directories, through read-only containerd snapshots.
 mod image_view;
+mod pull;
 
 use v1::image_service_client::ImageServiceClient;
 use v1::runtime_service_client::RuntimeServiceClient;
 
 /// The timeout of calls that start or stop a sandbox or container.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
@@ -156,6 +161,7 @@ async fn with_timeout<T>(
 pub struct Runtime {
     runtime: RuntimeServiceClient<Channel>,
     images: ImageServiceClient<Channel>,
+    content: content::content_client::ContentClient<Channel>,
     events: containerd::events_client::EventsClient<Channel>,
     snapshots: snapshots::snapshots_client::SnapshotsClient<Channel>,
     metrics: RuntimeMetrics,
@@ -195,6 +201,7 @@ impl Runtime {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
             images: ImageServiceClient::new(channel.clone())
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
+            content: content::content_client::ContentClient::new(channel.clone()),
             events: containerd::events_client::EventsClient::new(channel.clone()),
             snapshots: snapshots::snapshots_client::SnapshotsClient::new(channel),
             metrics: RuntimeMetrics::new(&Metrics::default()),
@@ -330,31 +337,6 @@ impl Runtime {
             Box::pin(self.runtime.clone().exec_sync(request)),
         )
         .await
-    }
-
-    /// Pulls an image. Returns the reference for creating containers.
-    ///
-    /// # Errors
-    /// The call fails or times out.
-    pub async fn pull_image(
-        &self,
-        image: &str,
-        auth: Option<v1::AuthConfig>,
-    ) -> Result<String, RuntimeError> {
-        let request = v1::PullImageRequest {
-            image: Some(v1::ImageSpec::named(image)),
-            auth,
-            sandbox_config: None,
-        };
-        let response = self
-            .call(
-                "pull_image",
-                "PullImageRequest",
-                PULL_TIMEOUT,
-                Box::pin(self.images.clone().pull_image(request)),
-            )
-            .await?;
-        Ok(response.image_ref)
     }
 
     /// Returns a directory on the image file system; `None` if the runtime does not report one.

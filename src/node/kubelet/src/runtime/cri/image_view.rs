@@ -166,7 +166,7 @@ fn parse_verbose_info(info: &HashMap<String, String>, part: &str) -> Value {
     info.get(part).and_then(read).unwrap_or_default()
 }
 
-fn in_namespace<T>(message: T) -> Request<T> {
+pub(super) fn in_namespace<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     let namespace = tonic::metadata::MetadataValue::from_static(NAMESPACE);
     request

@@ -331,10 +331,14 @@ impl PodExecutor {
                 ConfigObjects::default()
             });
         let secrets = references.secrets.iter();
-        let missing = secrets
-            .filter(|s| objects.secret(s).is_none())
-            .cloned()
-            .collect();
+        let missing = secrets.filter_map(|name| {
+            let Some(data) = objects.secret(name) else {
+                return Some(name.clone());
+            };
+            let why = registry_credentials::check(data).err()?;
+            Some(format!("{name}: {why}"))
+        });
+        let missing = missing.collect();
         let hosts_file =
             registry_mirrors::read_hosts_file(&context.config.registries_dir, image.registry);
         let mut credentials = Vec::new();
