@@ -3,6 +3,7 @@
 //! the handler for its type. A plugin is unregistered when its socket is removed.
 
 use std::collections::BTreeMap;
+use std::error::Error as _;
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
@@ -94,6 +95,11 @@ pub(crate) async fn call_with_timeout<T>(
 ) -> Result<T, Status> {
     // Boxed, because the large requests would be part of the futures of all callers.
     match tokio::time::timeout(timeout, Box::pin(response)).await {
+        // The plugin has not answered, and may have done the work. tonic calls that `Unknown`,
+        // which counts as final; Go says `Unavailable`.
+        Ok(Err(status)) if status.code() == tonic::Code::Unknown && status.source().is_some() => {
+            Err(Status::unavailable(error_chain(&status)))
+        }
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
     }

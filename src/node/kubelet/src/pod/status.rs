@@ -145,6 +145,8 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     let written = &input.pod.status;
     let (reason, message) = match &input.state.failure {
         Some(f) => (Some(&f.reason), Some(&f.message)),
+        // A static pod runs again after the shutdown that has ended it.
+        None if matches!(phase, PodPhase::Pending | PodPhase::Running) => (None, None),
         None => (written.reason.as_ref(), written.message.as_ref()),
     };
     if let Some(reason) = reason {

@@ -132,6 +132,16 @@ fn a_pod_goes_from_pending_to_running_and_ready() {
 }
 
 #[test]
+fn a_pod_that_runs_again_loses_the_reason_of_its_end() {
+    let mut test_pod = pod(json!({"containers": [{"name": "c", "image": "i"}]}));
+    test_pod.status.reason = Some("Terminated".into());
+    let running = with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]);
+    let pod_status = status(&test_pod, running, with_passing_probes("c1"));
+    assert_eq!(pod_status["phase"], "Running");
+    assert!(pod_status["reason"].is_null(), "{pod_status}");
+}
+
+#[test]
 fn with_init_containers_all_containers_wait_for_initialization() {
     let test_pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
     for observed in [PodRuntimeStatus::default(), with_sandbox(vec![])] {

@@ -123,3 +123,34 @@ impl CsiDriverClient {
         Ok(CsiNodeCapabilities(types.collect()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_during_which_the_driver_dies_may_have_had_its_effect() {
+        const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        let dir = tempfile::tempdir().expect("a directory");
+        let socket = dir.path().join("csi.sock");
+        let listener = tokio::net::UnixListener::bind(&socket).expect("bound");
+        let driver = async {
+            let (mut stream, _) = listener.accept().await.expect("a connection");
+            stream.write_all(&EMPTY_SETTINGS).await.expect("sent");
+            let mut received = Vec::new();
+            while !received.ends_with(b"the-volume") {
+                received.push(stream.read_u8().await.expect("a request"));
+            }
+        };
+        let request = v1::NodeStageVolumeRequest {
+            volume_id: "the-volume".into(),
+            ..Default::default()
+        };
+        let client = CsiDriverClient { socket };
+        let ((), staged) = tokio::join!(driver, client.node_stage_volume(request));
+        let error = staged.expect_err("there is no answer");
+        assert!(!error.has_operation_certainly_ended(), "{error}");
+    }
+}
