@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
 
+use crate::Error;
+use crate::credentials::CredentialSource;
 use crate::transport::BucketConnector;
-use crate::{Error, credentials};
 
 /// The size of a part of an upload. An upload has at most 10,000 parts: 160 GB.
 const PART_BYTES: usize = 16 * 1024 * 1024;
@@ -60,12 +61,8 @@ impl Bucket {
                 "it names no bucket; write s3://BUCKET/PREFIX".into(),
             ));
         }
-        let variable = |name: &str| match (&options.credentials_file, name) {
-            (Some(file), "AWS_SHARED_CREDENTIALS_FILE") => Some(file.display().to_string()),
-            (Some(_), "AWS_PROFILE") | (None, _) => std::env::var(name).ok(),
-            (Some(_), _) => None,
-        };
-        let credentials = credentials::find(&variable).map_err(&invalid)?;
+        let source = CredentialSource(options.credentials_file.clone());
+        let credentials = source.read().map_err(&invalid)?;
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(options.region.as_deref().unwrap_or(DEFAULT_REGION))
@@ -85,16 +82,12 @@ impl Bucket {
             builder = builder
                 .with_endpoint(endpoint)
                 .with_allow_http(endpoint.starts_with("http://"));
+        } else {
+            // Object Lock demands a checksum. Not all other services know this one.
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
         match credentials {
-            Some(found) => {
-                builder = builder
-                    .with_access_key_id(found.access_key_id)
-                    .with_secret_access_key(found.secret_access_key);
-                if let Some(token) = found.session_token {
-                    builder = builder.with_token(token);
-                }
-            }
+            Some(_) => builder = builder.with_credentials(Arc::new(source)),
             None if options.endpoint.is_some() => {
                 return Err(invalid(
                     "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a file that holds \

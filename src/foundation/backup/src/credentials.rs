@@ -2,6 +2,44 @@
 //! tools do.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+
+use object_store::CredentialProvider;
+use object_store::aws::AwsCredential;
+
+/// Reads the credentials for each request, as keys are rotated and tokens expire. The path is that
+/// of a file which replaces the environment.
+#[derive(Debug)]
+pub(crate) struct CredentialSource(pub(crate) Option<PathBuf>);
+
+impl CredentialSource {
+    pub(crate) fn read(&self) -> Result<Option<Credentials>, String> {
+        find(&|name| match (&self.0, name) {
+            (Some(file), "AWS_SHARED_CREDENTIALS_FILE") => Some(file.display().to_string()),
+            (Some(_), "AWS_PROFILE") | (None, _) => std::env::var(name).ok(),
+            (Some(_), _) => None,
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for CredentialSource {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let found = self.read();
+        let found = found.and_then(|found| found.ok_or("the credentials were removed".into()));
+        let found = found.map_err(|why| object_store::Error::Generic {
+            store: "S3",
+            source: why.into(),
+        })?;
+        Ok(Arc::new(AwsCredential {
+            key_id: found.access_key_id,
+            secret_key: found.secret_access_key,
+            token: found.session_token,
+        }))
+    }
+}
 
 /// The credentials that sign requests.
 #[derive(Clone, PartialEq, Eq)]
@@ -22,7 +60,7 @@ impl std::fmt::Debug for Credentials {
 
 /// Reads the credentials from environment variables, else from the file that the environment names,
 /// else from `~/.aws/credentials`.
-pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
+fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
     let variable = |name: &str| env(name).filter(|value| !value.is_empty());
     match (
         variable("AWS_ACCESS_KEY_ID"),

@@ -345,11 +345,8 @@ async fn a_bucket_holds_snapshots() {
         "[default]\naws_access_key_id=OTHER\naws_secret_access_key=secret\n",
     )
     .expect("written");
-    let refused = open("s3://bucket")
-        .expect("valid")
-        .list()
-        .await
-        .expect_err("refused");
+    // An open bucket uses the new key.
+    let refused = destination.list().await.expect_err("refused");
     assert!(
         kontiki_base::error_chain(&refused).contains("AccessDenied"),
         "{}",

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use http_body_util::BodyExt;
-use kontiki_http::ExternalClient;
+use kontiki_http::{ExternalClient, StallLimited};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpResponseBody, HttpService,
 };
 
-/// How long the response may take to begin. The request may contain a part of an upload.
+/// How long the response may take to begin, after the time for the request's body.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+/// The slowest upload. The kernel ends one that stalls.
+const BYTES_PER_SECOND_MIN: u64 = 8 << 10;
 
 #[derive(Debug)]
 pub(crate) struct BucketConnector;
@@ -29,7 +31,9 @@ impl HttpConnector for BucketConnector {
 #[async_trait]
 impl HttpService for BucketClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.send(request)).await;
+        let bytes = request.body().content_length() as u64;
+        let limit = RESPONSE_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let sent = tokio::time::timeout(limit, self.0.send(request)).await;
         let response = match sent {
             Ok(Ok(response)) => response,
             Ok(Err(e)) => {
@@ -43,7 +47,8 @@ impl HttpService for BucketClient {
             Err(e) => return Err(HttpError::new(HttpErrorKind::Timeout, e)),
         };
         let (head, body) = response.into_parts();
-        let body = body.map_err(|e| HttpError::new(HttpErrorKind::Interrupted, e));
+        let body =
+            StallLimited::from(body).map_err(|e| HttpError::new(HttpErrorKind::Interrupted, e));
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
     }
 }

@@ -17,6 +17,7 @@ use tower_service::Service;
 
 use crate::connection::Connection;
 use crate::proxies::{InvalidProxy, Proxies, Proxy, host_of, is_https};
+use crate::stall::SILENCE_MAX;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -64,7 +65,11 @@ impl Connector {
     /// For servers outside of the cluster. Without `tls` it trusts the CAs of the system.
     pub fn external(tls: Option<Arc<ClientConfig>>) -> Connector {
         let proxies = Proxies::from_variables(|name| std::env::var(name).ok());
-        Connector::new(tls, proxies)
+        let mut connector = Connector::new(tls, proxies);
+        // A NAT forgets connections without telling either end.
+        connector.tcp.set_keepalive(Some(SILENCE_MAX / 2));
+        connector.tcp.set_tcp_user_timeout(Some(SILENCE_MAX * 2));
+        connector
     }
 
     pub(crate) fn new(tls: Option<Arc<ClientConfig>>, proxies: Proxies) -> Connector {

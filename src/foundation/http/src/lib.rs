@@ -14,6 +14,7 @@ mod client;
 mod connection;
 mod connector;
 mod proxies;
+mod stall;
 #[cfg(test)]
 mod tests;
 
@@ -21,3 +22,4 @@ pub use client::ExternalClient;
 pub use connection::Connection;
 pub use connector::{ConnectError, Connector};
 pub use proxies::{InvalidProxy, is_loopback};
+pub use stall::StallLimited;

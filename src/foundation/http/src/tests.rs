@@ -111,3 +111,52 @@ async fn a_server_on_this_machine_is_reached_directly() {
     assert!(head.starts_with("get /a "), "{head}");
     assert!(!head.contains(LOGIN), "{head}");
 }
+
+/// A client without a proxy, and a server with its URL.
+async fn client_and_server() -> (ExternalClient<String>, TcpListener, http::Uri) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("http://{}/old", listener.local_addr().expect("an address"));
+    let client = ExternalClient::with_connector(Connector::new(None, Proxies::default()));
+    (client, listener, url.parse().expect("a URL"))
+}
+
+async fn answer(listener: &TcpListener, response: &str) -> (String, tokio::net::TcpStream) {
+    let (mut stream, _) = listener.accept().await.expect("a connection");
+    let head = read_head(&mut stream).await;
+    stream.write_all(response.as_bytes()).await.expect("sent");
+    (head, stream)
+}
+
+#[tokio::test]
+async fn a_redirect_is_followed_only_to_an_allowed_url() {
+    const MOVED: &str = "HTTP/1.0 301 X\r\nlocation: /new\r\ncontent-length: 0\r\n\r\n";
+    let (client, listener, url) = client_and_server().await;
+    let server = async {
+        answer(&listener, MOVED).await;
+        answer(&listener, "HTTP/1.0 204 X\r\n\r\n").await.0
+    };
+    let (head, response) = tokio::join!(server, client.get(url.clone(), |_| true));
+    assert!(head.starts_with("get /new "), "{head}");
+    assert_eq!(response.expect("a response").status(), 204);
+    let response = client.get(url, |url| url.path() == "/old");
+    let (_, response) = tokio::join!(answer(&listener, MOVED), response);
+    let error = response.expect_err("it is not followed").to_string();
+    assert!(error.ends_with("is not allowed"), "{error}");
+}
+
+#[tokio::test]
+async fn a_body_fails_when_the_server_is_silent_and_not_when_the_reader_is_slow() {
+    let (client, listener, url) = client_and_server().await;
+    let head = "HTTP/1.1 200 X\r\ncontent-length: 9\r\n\r\n";
+    let ((_, mut stream), response) =
+        tokio::join!(answer(&listener, head), client.get(url, |_| true));
+    let mut body = response.expect("a response").into_body();
+    tokio::time::pause();
+    tokio::time::advance(crate::stall::SILENCE_MAX * 100).await;
+    tokio::time::resume();
+    stream.write_all(b"a").await.expect("sent");
+    assert!(matches!(body.frame().await, Some(Ok(_))));
+    tokio::time::pause();
+    let error = body.frame().await.expect("no end").expect_err("silence");
+    assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
+}

@@ -1,20 +1,10 @@
 //! Downloads releases and manifests. Their callers verify a hash or a signature, so plain HTTP is
 //! allowed.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use http::{Request, Uri};
-use http_body_util::{BodyExt, Empty};
+use http_body_util::BodyExt;
 use kontiki_base::error_chain;
 use kontiki_http::ExternalClient;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::time::timeout;
-
-const REDIRECTS_MAX: usize = 5;
-/// How long the server may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(20);
-const TIME_MAX: Duration = Duration::from_mins(30);
 
 type DownloadError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -24,9 +14,7 @@ pub(crate) async fn download(
     bytes_max: u64,
     to: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), String> {
-    let copied = timeout(TIME_MAX, copy(url, bytes_max, to))
-        .await
-        .unwrap_or_else(|late| Err(late.into()));
+    let copied = copy(url, bytes_max, to).await;
     copied.map_err(|e| format!("cannot download {}: {}", shown_url(url), error_chain(&*e)))
 }
 
@@ -44,36 +32,22 @@ async fn copy(
     bytes_max: u64,
     to: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<(), DownloadError> {
-    let mut uri: Uri = url.parse()?;
-    let client = ExternalClient::new(None);
-    for _ in 0..=REDIRECTS_MAX {
-        let request = Request::get(&uri).body(Empty::<Bytes>::new())?;
-        let response = timeout(SILENCE_MAX, client.send(request)).await??;
-        if response.status().is_redirection()
-            && let Some(location) = response.headers().get(http::header::LOCATION)
-        {
-            let mut next = location.to_str()?.parse::<Uri>()?.into_parts();
-            let before = uri.into_parts();
-            next.scheme = next.scheme.or(before.scheme);
-            next.authority = next.authority.or(before.authority);
-            uri = Uri::from_parts(next)?;
-            continue;
-        }
-        if !response.status().is_success() {
-            return Err(format!("the server answers {}", response.status()).into());
-        }
-        let (mut body, mut bytes) = (response.into_body(), 0);
-        while let Some(frame) = timeout(SILENCE_MAX, body.frame()).await? {
-            let data = frame?.into_data().unwrap_or_default();
-            bytes += data.len() as u64;
-            if bytes > bytes_max {
-                return Err(format!("it has more than {bytes_max} bytes").into());
-            }
-            to.write_all(&data).await?;
-        }
-        return Ok(to.flush().await?);
+    let response = ExternalClient::new(None)
+        .get(url.parse()?, |_| true)
+        .await?;
+    if !response.status().is_success() {
+        return Err(format!("the server answers {}", response.status()).into());
     }
-    Err("there are too many redirects".into())
+    let (mut body, mut bytes) = (response.into_body(), 0);
+    while let Some(frame) = body.frame().await {
+        let data = frame?.into_data().unwrap_or_default();
+        bytes += data.len() as u64;
+        if bytes > bytes_max {
+            return Err(format!("it has more than {bytes_max} bytes").into());
+        }
+        to.write_all(&data).await?;
+    }
+    Ok(to.flush().await?)
 }
 
 #[cfg(test)]

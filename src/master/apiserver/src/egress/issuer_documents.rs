@@ -1,10 +1,8 @@
 //! Fetches the OpenID discovery documents and key sets of JWT issuers over HTTPS.
 
 use async_trait::async_trait;
-use bytes::Bytes;
-use http::header::USER_AGENT;
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::{StatusCode, Uri};
+use http_body_util::{BodyExt, Limited};
 use kontiki_auth::authenticator::jwt::{FetchError, HttpsJsonClient};
 use kontiki_http::ExternalClient;
 use kontiki_json::Value;
@@ -18,15 +16,10 @@ pub(crate) struct IssuerDocumentClient;
 #[async_trait]
 impl HttpsJsonClient for IssuerDocumentClient {
     async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, FetchError> {
-        let request = Request::get(url)
-            .header(USER_AGENT, "kube-apiserver")
-            .body(Empty::<Bytes>::new())?;
-        if request.uri().scheme_str() != Some("https") {
-            return Err("not an https URL".into());
-        }
         let tls = crate::tls::client_with_ca_or_system_roots(ca_pem, &["http/1.1"])?;
         let client = ExternalClient::new(Some(tls));
-        let response = client.send(request).await?;
+        let is_https = |uri: &Uri| uri.scheme_str() == Some("https");
+        let response = client.get(url.parse()?, is_https).await?;
         let status = response.status();
         if status != StatusCode::OK {
             return Err(format!("the server responded with status {status}").into());

@@ -67,17 +67,21 @@ impl KeySet {
 impl PublicKey {
     fn parse(key: &Value) -> Option<PublicKey> {
         let bytes = |name| {
-            let decoded = URL_SAFE_NO_PAD.decode(text(key, &[name])).ok();
+            let unpadded = text(key, &[name]).trim_end_matches('=');
+            let decoded = URL_SAFE_NO_PAD.decode(unpadded).ok();
             decoded.filter(|b| !b.is_empty())
         };
         if !matches!(text(key, &["use"]), "" | "sig") {
             return None;
         }
         let material = match text(key, &["kty"]) {
-            "RSA" => PublicKeyMaterial::Rsa {
-                n: bytes("n")?,
-                e: bytes("e")?,
-            },
+            "RSA" => {
+                // Some issuers write signed numbers, whose leading zero ring refuses.
+                let number =
+                    |name| Some(bytes(name)?.into_iter().skip_while(|b| *b == 0).collect());
+                let (n, e) = (number("n")?, number("e")?);
+                PublicKeyMaterial::Rsa { n, e }
+            }
             "EC" => {
                 let curve = text(key, &["crv"]).to_owned();
                 let length = coordinate_bytes(&curve)?;

@@ -316,6 +316,17 @@ fn configuration_errors_name_their_field() {
 }
 
 #[test]
+fn the_modulus_of_an_rsa_key_may_have_a_leading_zero() {
+    let modulus = BASE64.decode(include_str!("tests/rsa_modulus.txt").trim());
+    let signed = BASE64.encode([vec![0], modulus.expect("base64")].concat());
+    let key = json!({"kty": "RSA", "kid": "r", "e": "AQAB", "n": signed + "="});
+    let keys = key_set::KeySet::parse(&json!({"keys": [key]})).expect("one key");
+    let token = include_str!("tests/rsa_tokens.txt").lines().next();
+    let jwt = UnverifiedJwt::parse(token.expect("a line")).expect("a token");
+    assert!(keys.has_signed(&jwt));
+}
+
+#[test]
 fn rsa_signatures_are_verified() {
     let key = json!({"kty": "RSA", "kid": "r", "e": "AQAB", "n": include_str!("tests/rsa_modulus.txt").trim()});
     let keys = key_set::KeySet::parse(&json!({"keys": [{"kty": "OKP"}, key]})).expect("one key");
