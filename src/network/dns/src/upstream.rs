@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::serialize::binary::BinDecodable;
 use kontiki_base::{Backoff, HasIpFamily};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -205,10 +206,13 @@ impl UpstreamResolver {
         let mut buffer = vec![0; ANSWER_BYTES_MAX];
         loop {
             let n = socket.recv(&mut buffer).await?;
+            // Some resolvers cut the answer within a record, or count those that they left out.
+            if Header::from_bytes(&buffer[..n])
+                .is_ok_and(|h| h.metadata.id == request.metadata.id && h.metadata.truncation)
+            {
+                return self.exchange_over_tcp(request, &bytes).await;
+            }
             match Message::from_vec(&buffer[..n]) {
-                Ok(m) if is_response_to(request, &m) && m.metadata.truncation => {
-                    return self.exchange_over_tcp(request, &bytes).await;
-                }
                 Ok(m) if is_response_to(request, &m) => return Ok(m),
                 // A forged or late answer; the right one may still arrive.
                 _ => {}
@@ -257,8 +261,8 @@ fn is_response_to(request: &Message, answer: &Message) -> bool {
         (Some(sent), Some(received)) => {
             received.query_type() == sent.query_type() && received.name() == sent.name()
         }
-        // A resolver that cannot parse the question does not repeat it.
-        _ => answer.metadata.response_code == ResponseCode::FormErr,
+        // A resolver that refuses the question need not repeat it.
+        _ => !is_result(answer),
     };
     same_question
         && answer.metadata.id == request.metadata.id
@@ -277,15 +281,72 @@ fn lacks_edns(answer: &Message) -> bool {
 
 /// Turns error codes into errors, so that another resolver is tried.
 fn check_response_code(message: Message) -> Result<Message, UpstreamError> {
-    match message.metadata.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain => Ok(message),
-        code => Err(UpstreamError::Refused(code)),
+    if is_result(&message) {
+        return Ok(message);
     }
+    Err(UpstreamError::Refused(message.metadata.response_code))
+}
+
+fn is_result(answer: &Message) -> bool {
+    let code = answer.metadata.response_code;
+    matches!(code, ResponseCode::NoError | ResponseCode::NXDomain)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Queries a resolver that answers over UDP with only a header with these flags, which counts
+    /// one question and one record. Over TCP it says that there is no such name.
+    async fn query_with_bare_header(flags: u16) -> Result<Message, UpstreamError> {
+        let (udp, tcp) = loop {
+            let tcp = tokio::net::TcpListener::bind("127.0.0.1:0")
+                .await
+                .expect("bound");
+            if let Ok(udp) = UdpSocket::bind(tcp.local_addr().expect("an address")).await {
+                break (udp, tcp);
+            }
+        };
+        let upstream = UpstreamResolver::new(udp.local_addr().expect("an address"));
+        tokio::spawn(async move {
+            let mut query = [0; 512];
+            let (_, client) = udp.recv_from(&mut query).await.expect("a query");
+            let count = u16::from(flags & TRUNCATED != 0);
+            let rest = [flags, count, count, 0, 0].map(u16::to_be_bytes);
+            let header = [&query[..2], rest.as_flattened()].concat();
+            udp.send_to(&header, client).await.expect("sent");
+            let (mut stream, _) = tcp.accept().await.expect("a connection");
+            let length = stream.read_u16().await.expect("a length");
+            let answer = &mut query[..length.into()];
+            stream.read_exact(answer).await.expect("a query");
+            answer[2..4].copy_from_slice(&(RESPONSE | 3).to_be_bytes());
+            stream.write_u16(length).await.expect("sent");
+            stream.write_all(answer).await.expect("sent");
+        });
+        let question = Question {
+            name: Name::from_ascii("example.test.").expect("a name"),
+            record_type: RecordType::A,
+            dnssec_ok: false,
+        };
+        let answer = tokio::time::timeout(Duration::from_secs(20), upstream.query(&question));
+        answer.await.expect("the header counts")
+    }
+
+    const RESPONSE: u16 = 0x8000;
+    const TRUNCATED: u16 = 0x0200;
+
+    #[tokio::test]
+    async fn the_header_of_a_cut_answer_or_a_refusal_is_enough() {
+        let over_tcp = query_with_bare_header(RESPONSE | TRUNCATED).await;
+        let code = over_tcp.expect("an answer").metadata.response_code;
+        assert_eq!(code, ResponseCode::NXDomain);
+        let refused = query_with_bare_header(RESPONSE | 5).await;
+        let error = refused.expect_err("it is refused");
+        assert!(
+            matches!(error, UpstreamError::Refused(ResponseCode::Refused)),
+            "{error}"
+        );
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_resolver_that_answers_one_query_and_fails_again_is_down_again() {
