@@ -248,15 +248,19 @@ impl<'a> Loader<'a> {
         Ok(event)
     }
 
-    /// The single document; null if there is none.
+    /// The single document; null if there is none. Empty ones do not count, as after a last `---`.
     fn only_document(&mut self) -> Result<Value, YamlError> {
-        let Some(document) = self.next_document()? else {
-            return Ok(Value::Null);
-        };
-        if self.has_next_document()? {
-            return Err(YamlError::Unsupported("there is more than one document"));
+        let mut only = Value::Null;
+        while self.has_next_document()? {
+            let first = self.next_event()?;
+            // All documents share one budget.
+            match self.value(first, 0)? {
+                Value::Null => {}
+                document if only.is_null() => only = document,
+                _ => return Err(YamlError::Unsupported("there is more than one document")),
+            }
         }
-        Ok(document)
+        Ok(only)
     }
 
     /// The next document, which has a budget of its own.

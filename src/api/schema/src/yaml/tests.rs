@@ -123,6 +123,18 @@ fn own_files_follow_yaml_1_2_and_refuse_duplicates() {
 }
 
 #[test]
+fn empty_documents_beside_the_only_one_do_not_count() {
+    for text in [
+        "a: 1\n---",
+        "a: 1\n---\n# end\n---\n",
+        "---\n# header\n---\na: 1\n...\n",
+    ] {
+        assert_eq!(parse_1_2(text), Ok(json!({"a": 1})), "{text:?}");
+        assert_eq!(value(text), json!({"a": 1}), "{text:?}");
+    }
+}
+
+#[test]
 fn documents_are_read_up_to_the_first_error() {
     let all: Vec<_> = parse_documents("mode: 0644\n---\n---\n[\n---\nb: 1")
         .map(Result::ok)
