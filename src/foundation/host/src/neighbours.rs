@@ -19,6 +19,7 @@ use rustix::net::{self, AddressFamily, RecvFlags, SendFlags, SocketType};
 use crate::{Link, Mac};
 
 mod arp;
+pub mod broadcast;
 mod ndp;
 pub mod ping;
 #[cfg(test)]
@@ -134,35 +135,51 @@ impl Neighbours for PacketSocketNeighbours {
 
     /// The thread has to be in the network namespace of the link.
     fn probe(&self, link: &Link, address: IpAddr, timeout: Duration) -> io::Result<Option<Mac>> {
-        let request = match address {
+        let mut request = match address {
             IpAddr::V4(ip) => arp::probe(link.mac, ip),
             IpAddr::V6(ip) => ndp::probe(ip),
         };
-        let socket = open()?;
-        let bind_address = LinkAddress::new(link.index, request.protocol, Mac::default());
-        net::bind(&socket, &bind_address)?;
-        send(&socket, link, &request)?;
-        let deadline = Instant::now() + timeout;
-        let mut packet = [0; PACKET_BYTES_MAX];
-        loop {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
-                return Ok(None);
-            }
-            set_socket_timeout(&socket, Timeout::Recv, Some(remaining))?;
-            let length = match net::recv(&socket, &mut packet, RecvFlags::empty()) {
-                Ok((length, _)) => length,
-                Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => continue,
-                Err(e) => return Err(e.into()),
-            };
-            let packet = packet.get(..length).unwrap_or(&packet);
-            let owner = match address {
-                IpAddr::V4(ip) => arp::owner(packet, ip),
-                IpAddr::V6(ip) => ndp::owner(packet, ip),
-            };
-            if let Some(mac) = owner.filter(|mac| *mac != link.mac) {
-                return Ok(Some(mac));
-            }
+        let Some(owner) = ask(link, address, &request, timeout)? else {
+            return Ok(None);
+        };
+        // Switches with EVPN answer a broadcast from their cache, also for a host that is gone.
+        // They forward a question to that host alone (RFC 9161).
+        request.destination = owner;
+        ask(link, address, &request, timeout)
+    }
+}
+
+/// Sends a probe, and returns the first other host that claims the address.
+fn ask(
+    link: &Link,
+    address: IpAddr,
+    request: &NeighbourPacket,
+    timeout: Duration,
+) -> io::Result<Option<Mac>> {
+    let socket = open()?;
+    let bind_address = LinkAddress::new(link.index, request.protocol, Mac::default());
+    net::bind(&socket, &bind_address)?;
+    send(&socket, link, request)?;
+    let deadline = Instant::now() + timeout;
+    let mut packet = [0; PACKET_BYTES_MAX];
+    loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Ok(None);
+        }
+        set_socket_timeout(&socket, Timeout::Recv, Some(remaining))?;
+        let length = match net::recv(&socket, &mut packet, RecvFlags::empty()) {
+            Ok((length, _)) => length,
+            Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => continue,
+            Err(e) => return Err(e.into()),
+        };
+        let packet = packet.get(..length).unwrap_or(&packet);
+        let owner = match address {
+            IpAddr::V4(ip) => arp::owner(packet, ip),
+            IpAddr::V6(ip) => ndp::owner(packet, ip),
+        };
+        if let Some(mac) = owner.filter(|mac| *mac != link.mac) {
+            return Ok(Some(mac));
         }
     }
 }

@@ -118,16 +118,21 @@ impl FamilyState {
                 .retain(|ip| ips.contains(ip));
             return;
         }
-        let new = Vec::from_iter(new);
-        if !new.is_empty()
+        self.load_balancer_ips.set_assigned(ips);
+        self.announce().await;
+    }
+
+    /// Sends the announcements of load balancer addresses that are due.
+    pub(crate) async fn announce(&mut self) {
+        let due = self.load_balancer_ips.take_due();
+        if !due.is_empty()
             && let Err(e) =
-                load_balancer_ips::announce(&self.host, self.service_range.node_ip, &new).await
+                load_balancer_ips::announce(&self.host, self.service_range.node_ip, &due).await
         {
             tracing::warn!(
                 error = error_chain(&e),
                 "the addresses of load balancers cannot be announced"
             );
         }
-        self.load_balancer_ips.assigned = ips;
     }
 }

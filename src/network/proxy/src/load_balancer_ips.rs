@@ -8,11 +8,13 @@
 //!
 //! The Service interface is a bridge without ports that holds the Service addresses.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_host::{HostNetwork, LinkError};
+use tokio::time::Instant;
 
 use crate::service_interface::link_with_address;
 use crate::service_name::ServiceName;
@@ -21,11 +23,17 @@ use crate::service_name::ServiceName;
 /// they arrive.
 const ARP_IGNORE: &str = "net/ipv4/conf/all/arp_ignore";
 
+/// A broadcast can be lost, and the former owner may answer once more after it.
+const ANNOUNCEMENTS: u32 = 5;
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The desired addresses by Service, and the addresses that are currently assigned to the node.
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancerIps {
     services: HashMap<Arc<ServiceName>, Vec<IpAddr>>,
     pub(crate) assigned: BTreeSet<IpAddr>,
+    /// The addresses that are new here, with the time and the number of their next announcement.
+    new: BTreeMap<IpAddr, (Instant, u32)>,
 }
 
 impl LoadBalancerIps {
@@ -35,6 +43,28 @@ impl LoadBalancerIps {
         } else {
             self.services.insert(service.clone(), ips);
         }
+    }
+
+    /// Records the addresses that the node has now.
+    pub(crate) fn set_assigned(&mut self, ips: BTreeSet<IpAddr>) {
+        for ip in ips.difference(&self.assigned) {
+            tracing::info!(%ip, "this node announces the address of a load balancer");
+            self.new.insert(*ip, (Instant::now(), 1));
+        }
+        self.assigned = ips;
+    }
+
+    /// The addresses that are to be announced now.
+    pub(crate) fn take_due(&mut self) -> Vec<IpAddr> {
+        let (now, mut due) = (Instant::now(), Vec::new());
+        self.new.retain(|ip, (at, number)| {
+            if *at <= now && self.assigned.contains(ip) {
+                due.push(*ip);
+                (*at, *number) = (now + ANNOUNCEMENT_INTERVAL, *number + 1);
+            }
+            *number <= ANNOUNCEMENTS && self.assigned.contains(ip)
+        });
+        due
     }
 
     /// The addresses of all Services.
@@ -67,13 +97,8 @@ pub(crate) async fn announce(
         );
     }
     for ip in ips {
-        match host.neighbours.announce(&link, *ip) {
-            Ok(()) => {
-                tracing::info!(%ip, link = name, "this node announces the address of a load balancer");
-            }
-            Err(e) => {
-                tracing::warn!(%ip, link = name, error = %e, "the address of a load balancer cannot be announced");
-            }
+        if let Err(e) = host.neighbours.announce(&link, *ip) {
+            tracing::warn!(%ip, link = name, error = %e, "the address of a load balancer cannot be announced");
         }
     }
     Ok(())

@@ -102,6 +102,9 @@ impl Proxier {
                 self.drain().await;
                 last_drain = Instant::now();
             }
+            for f in &mut self.families {
+                f.announce().await;
+            }
             if last_check.elapsed() >= CHECK_INTERVAL || self.is_flushed().await {
                 self.repair().await;
                 last_check = Instant::now();

@@ -108,3 +108,23 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
         });
     }
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_answer_from_the_cache_of_a_switch_does_not_count() {
+    let [one, switch] = hosts();
+    let (address, link_of_one, port) = ([192, 0, 2, 100].into(), link(&one), link(&switch));
+    let [_, cached] = arp::announcement(mac(9), address);
+    let socket = switch.run_inside(open).expect("a socket");
+    let any = LinkAddress::new(port.index, cached.protocol, Mac::default());
+    net::bind(&socket, &any).expect("bound");
+    set_socket_timeout(&socket, Timeout::Recv, Some(DEADLINE)).expect("set");
+    let switch = std::thread::spawn(move || {
+        net::recv(&socket, &mut [0; 64], RecvFlags::empty()).expect("a broadcast");
+        send(&socket, &port, &cached).expect("sent");
+    });
+    let timeout = Duration::from_secs(1);
+    let probe = || PacketSocketNeighbours::open().probe(&link_of_one, address.into(), timeout);
+    assert_eq!(one.run_inside(probe).expect("it is sent"), None);
+    switch.join().expect("it has answered");
+}

@@ -28,6 +28,23 @@ fn put_service_announced_by(api: &FakeApi, node: &str) {
 
 #[test]
 #[ignore = "needs root"]
+fn an_address_is_announced_several_times() {
+    let (test_node, api) = node_with_pods();
+    let neighbour = &test_node.external_host;
+    neighbour.nft("add table arp t");
+    neighbour.nft("add chain arp t in { type filter hook input priority 0 ; }");
+    neighbour.nft(&format!(
+        "add rule arp t in arp operation reply arp saddr ip {IP} counter"
+    ));
+    put_service_announced_by(&api, "n1");
+    let _proxy = TestProxy::start(&test_node, &api);
+    WAIT.until_blocking("the third announcement", || {
+        neighbour.packet_count("arp t in") >= 3
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
 fn the_announcing_node_has_the_address_and_updates_neighbours() {
     let (test_node, api) = node_with_pods();
     start_server(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
