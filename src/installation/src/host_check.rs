@@ -5,8 +5,9 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_config::machine::MachineRole;
-use kontiki_config::{NetworkMode, STANDARD_CNI_BIN_DIR};
+use kontiki_config::{NetworkMode, ProxyMode, STANDARD_CNI_BIN_DIR};
 use kontiki_containerd::config::find_program;
+use kontiki_host::nft::NFT;
 
 use crate::checks::{Severity, kernel};
 use crate::config::KontikiConfig;
@@ -23,6 +24,14 @@ const OTHER_KUBELETS: [&str; 7] = [
     "k0sworker",
     "snap.microk8s.daemon-kubelite",
 ];
+
+/// containerd copies it for each pod.
+const HOSTS_FILE: &str = "/etc/hosts";
+/// The newest feature that the proxy uses: a number in the key of a map.
+const NFT_TRIAL: &str = "table ip kontiki-trial {
+    map endpoints { typeof ip daddr . tcp dport . numgen random mod 2 : ip daddr . tcp dport; }
+}
+";
 
 /// Checks the programs and the other services of the host.
 ///
@@ -43,6 +52,17 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
         "a node that runs pods needs more packages. On Debian: apt-get install {}",
         missing.join(" ")
     );
+    ensure!(
+        Path::new(HOSTS_FILE).exists(),
+        "no pod starts without {HOSTS_FILE}. Create it: echo '127.0.0.1 localhost' > {HOSTS_FILE}"
+    );
+    // Only root can try it.
+    if config.proxy.mode != ProxyMode::None && rustix::process::geteuid().is_root() {
+        let tried = NFT
+            .run(&["--check", "--file", "-"], NFT_TRIAL.as_bytes())
+            .await;
+        tried.context("nft cannot program Services; they need nftables 1.0.3 or newer")?;
+    }
     Ok(runtime::containerd_config(config).check_handlers()?)
 }
 

@@ -238,6 +238,10 @@ pub(crate) async fn start(
     let config = &node.config;
     protect_from_oom_killer();
     let host = HostNetwork::open_in_current_namespace(tasks)?;
+    // The node image has done so, before it has applied the machine config's own values.
+    if !kontiki_installation::config::is_node_image() {
+        kontiki_host::sysctl::raise_to_node_minimums(&*host.sysctls);
+    }
     // After a crash the watchdog may be running, so its guard starts before all else.
     let mut guard = Guard::new(&config.node.name, api, tasks);
     let informers = SharedInformerFactory::new(guard.api(), tasks.clone());

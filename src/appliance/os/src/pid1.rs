@@ -58,15 +58,10 @@ const DEV_SYMLINKS: [(&str, &str); 4] = [
     ("/dev/stdout", "/proc/self/fd/1"),
     ("/dev/stderr", "/proc/self/fd/2"),
 ];
-/// Kernel settings: reboot after a panic, and limits for many containers on one machine.
-const SYSCTLS: [(&str, &str); 7] = [
-    ("/proc/sys/kernel/panic", "10"),
-    ("/proc/sys/kernel/panic_on_oops", "1"),
+/// Kernel settings beyond those of every node.
+const SYSCTLS: [(&str, &str); 2] = [
     // The rate limit is disabled because the worker logs to `/dev/kmsg`.
     ("/proc/sys/kernel/printk_devkmsg", "on\n"),
-    ("/proc/sys/vm/overcommit_memory", "1"),
-    ("/proc/sys/fs/inotify/max_user_instances", "8192"),
-    ("/proc/sys/fs/inotify/max_user_watches", "524288"),
     // Transparent huge pages would waste memory in small processes.
     ("/sys/kernel/mm/transparent_hugepage/enabled", "madvise"),
 ];
@@ -166,6 +161,7 @@ fn mount_and_configure() -> io::Result<()> {
             log(&format!("cannot set {name}: {e}"));
         }
     }
+    kontiki_host::sysctl::raise_to_node_minimums(&kontiki_host::sysctl::ProcSys::default());
     // The node later gives this group the memory that it reserves.
     if let Err(e) = KernelCgroups::default().enter_top_level_group("system") {
         log(&kontiki_base::error_chain(&e));

@@ -54,6 +54,48 @@ pub fn enable_ipv6(sysctls: &dyn Sysctls, link: &str) -> Result<(), SysctlError>
     Ok(())
 }
 
+/// What the kubelet sets, and the limits that many pods and nodes need.
+const NODE_MINIMUMS: [(&str, u64); 10] = [
+    // The scheduler and eviction divide the memory.
+    ("vm/overcommit_memory", 1),
+    // A machine whose kernel has failed restarts, after so many seconds.
+    ("kernel/panic", 10),
+    ("kernel/panic_on_oops", 1),
+    // Each container has a keyring.
+    ("kernel/keys/root_maxkeys", 1_000_000),
+    ("kernel/keys/root_maxbytes", 25_000_000),
+    // With cgroup v2, containerd takes an instance for each container.
+    ("fs/inotify/max_user_instances", 8192),
+    ("fs/inotify/max_user_watches", 524_288),
+    // The namespaces of all pods share these tables with the host.
+    ("net/ipv4/neigh/default/gc_thresh2", 8192),
+    (FIRST_NAMESPACE_ONLY, 16_384),
+    ("net/ipv6/neigh/default/gc_thresh3", 16_384),
+];
+/// A sysctl that only the machine's own network namespace has.
+const FIRST_NAMESPACE_ONLY: &str = "net/ipv4/neigh/default/gc_thresh3";
+
+/// Raises the settings of the whole machine to what a node needs, and lowers none. A node in a
+/// container or a lab leaves them to its host. A failure is logged.
+pub fn raise_to_node_minimums(sysctls: &dyn Sysctls) {
+    if sysctls.get(FIRST_NAMESPACE_ONLY).is_err() {
+        return;
+    }
+    for (name, minimum) in NODE_MINIMUMS {
+        let current = sysctls.get(name).ok().and_then(|text| text.parse().ok());
+        if current.is_some_and(|current: u64| current < minimum)
+            && let Err(e) = sysctls.set(name, &minimum.to_string())
+        {
+            let error = kontiki_base::error_chain(&e);
+            tracing::warn!(
+                error,
+                minimum,
+                "a kernel setting is lower than a node needs"
+            );
+        }
+    }
+}
+
 /// The sysctls of the kernel.
 #[derive(Clone, Debug)]
 pub struct ProcSys {
@@ -130,5 +172,41 @@ mod tests {
                 .is_missing()
         );
         std::fs::remove_dir_all(dir).expect("clean up");
+    }
+
+    #[test]
+    fn only_lower_settings_are_raised_and_only_on_a_machine_of_its_own() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let write = |name: &str, value: &str| {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+            std::fs::write(path, value).expect("written");
+        };
+        let names = [
+            "fs/inotify/max_user_instances",
+            "kernel/panic",
+            "vm/overcommit_memory",
+        ];
+        for (name, value) in names.into_iter().zip(["128\n", "-1\n", "2\n"]) {
+            write(name, value);
+        }
+        let sysctls = ProcSys {
+            root: dir.path().into(),
+        };
+        let raised = || {
+            raise_to_node_minimums(&sysctls);
+            names.map(|name| sysctls.get(name).expect("read"))
+        };
+        assert_eq!(raised(), ["128", "-1", "2"]);
+        write(FIRST_NAMESPACE_ONLY, "1024\n");
+        assert_eq!(raised(), ["8192", "-1", "2"]);
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn a_further_network_namespace_is_told_from_the_first() {
+        let namespace = crate::testing::NetworkNamespace::new("sysctl");
+        let found = namespace.run_inside(|| ProcSys::default().get(FIRST_NAMESPACE_ONLY));
+        assert!(found.is_err_and(|e| e.is_missing()));
     }
 }

@@ -101,7 +101,8 @@ pub fn conflist(network: &CniConfig) -> Value {
         },
     });
     json!({
-        "cniVersion": "1.0.0",
+        // The plugins of Debian 11 and Ubuntu 22.04 refuse 1.0.0.
+        "cniVersion": "0.4.0",
         "name": NETWORK_NAME,
         "plugins": [bridge, {"type": "portmap", "capabilities": {"portMappings": true}, "snat": true}],
     })

@@ -267,6 +267,9 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
         toml_string(&config.cni_bin_dir),
         toml_string(&config.cni_conf_dir)
     ));
+    // From 2.1 on the transfer service would pull, which unpacks only for overlayfs and the host's
+    // platform. Earlier versions ignore the section.
+    line("\n[plugins.\"io.containerd.cri.v1.images\"]\nuse_local_image_pull = true".into());
     toml
 }
 

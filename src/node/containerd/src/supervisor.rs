@@ -27,8 +27,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the liveness of an adopted containerd is polled: it is not a child of this process, so
 /// there is no SIGCHLD.
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// A log larger than this is truncated at the next start.
+/// A larger log is moved to a file that ends in `.1`.
 const LOG_BYTES_MAX: u64 = 16 << 20;
+const LOG_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A supervised containerd whose socket accepts connections.
@@ -81,7 +82,10 @@ impl Containerd {
         };
         let supervised = config.clone();
         tasks.spawn_until_cancelled("containerd", async move {
-            supervise(&supervised, running).await;
+            tokio::join!(
+                supervise(&supervised, running),
+                limit_log(&supervised.log_file)
+            );
         });
         wait_for_socket(&config).await?;
         Ok(Containerd { config })
@@ -125,6 +129,26 @@ async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
             }
         };
     }
+}
+
+async fn limit_log(log: &Path) {
+    loop {
+        if let Err(error) = rotate_large_log(log).await {
+            tracing::warn!(%error, log = %log.display(), "cannot rotate the log of containerd");
+        }
+        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+    }
+}
+
+/// containerd keeps the file open, and appends to it.
+async fn rotate_large_log(log: &Path) -> std::io::Result<()> {
+    if !fs::metadata(log).is_ok_and(|m| m.len() > LOG_BYTES_MAX) {
+        return Ok(());
+    }
+    // A full disk has no room for the copy.
+    let copied = tokio::fs::copy(log, log.with_added_extension("1")).await;
+    fs::File::options().write(true).open(log)?.set_len(0)?;
+    copied.map(drop)
 }
 
 fn check_binaries(config: &ContainerdConfig) -> Result<(), Error> {
@@ -174,12 +198,9 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         path: config.config_file.clone(),
         source,
     })?;
-    let is_log_large = fs::metadata(&config.log_file).is_ok_and(|m| m.len() > LOG_BYTES_MAX);
     let log = fs::OpenOptions::new()
         .create(true)
-        .append(!is_log_large)
-        .write(true)
-        .truncate(is_log_large)
+        .append(true)
         .mode(0o640)
         .open(&config.log_file)
         .and_then(|f| Ok((f.try_clone()?, f)));
@@ -266,6 +287,23 @@ mod tests {
             e.to_string().ends_with("apt-get install -y containerd"),
             "{e}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_large_log_is_rotated_while_it_is_open() {
+        use std::io::Write;
+        let dir = tempfile::tempdir().expect("a directory");
+        let log = dir.path().join("containerd.log");
+        let open = fs::File::options().create(true).append(true).open(&log);
+        let mut open = open.expect("created");
+        open.set_len(LOG_BYTES_MAX + 1).expect("grown");
+        for line in ["one\n", "two\n"] {
+            rotate_large_log(&log).await.expect("rotated");
+            open.write_all(line.as_bytes()).expect("written");
+        }
+        assert_eq!(fs::read_to_string(&log).expect("read"), "one\ntwo\n");
+        let earlier = fs::metadata(dir.path().join("containerd.log.1"));
+        assert_eq!(earlier.expect("kept").len(), LOG_BYTES_MAX + 1);
     }
 
     #[test]

@@ -156,6 +156,12 @@ mod tests {
     }
 
     #[test]
+    fn time_zones_are_known_without_the_files_of_the_host() {
+        let compiled_in = jiff::tz::TimeZoneDatabase::bundled();
+        assert!(compiled_in.get("Asia/Seoul").is_ok());
+    }
+
+    #[test]
     fn invalid_fields_are_reported() {
         assert!(error_fields(json!({})).is_empty());
         assert_eq!(error_fields(json!({"schedule": "x"})), ["spec.schedule"]);
