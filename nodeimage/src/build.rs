@@ -158,14 +158,8 @@ fn build_files(
     step("disk and ISO");
     if scope == BuildScope::Release {
         let mut convert = Command::new("qemu-img");
-        convert.args([
-            "convert",
-            "-c",
-            "-O",
-            "qcow2",
-            "-o",
-            "compression_type=zstd",
-        ]);
+        // Some hypervisors know no other compression than the default.
+        convert.args(["convert", "-c", "-O", "qcow2"]);
         run(convert.args([&image.disk, &image.qcow2]))?;
         step("compressed disk");
         let document = sbom::document(&inputs.lock, &contents.root, &fingerprint)?;

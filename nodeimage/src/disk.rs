@@ -18,7 +18,7 @@ use gpt::mbr::ProtectiveMBR;
 use gpt::partition::Partition;
 use gpt::partition_types::{EFI, LINUX_FS, Type};
 use kontiki_base::Architecture;
-use kontiki_machine::install_medium::ROOT_OFFSET;
+use kontiki_machine::install_medium::{ROOT_OFFSET, UNFORMATTED_MARK};
 use uuid::Uuid;
 
 use crate::grub::{self, Grub};
@@ -132,7 +132,8 @@ pub(crate) fn write(to: &Path, esp_files: &BTreeMap<String, Vec<u8>>, root: &Pat
         root.len() as u64 / MIB,
         PARTITIONS[1].size_mib
     );
-    write_sparse(&file, start(2), &root)
+    write_sparse(&file, start(2), &root)?;
+    write_sparse(&file, start(4), UNFORMATTED_MARK)
 }
 
 /// The ranges of a disk image that a disk needs, by offset: the partition table, the used part of

@@ -161,8 +161,10 @@ fn copy_image(image: &NodeImageFiles, dir: &Path) -> Result<()> {
 
 /// The disk in the formats that AWS and Google Cloud import.
 fn write_cloud_images(disk: &Path, dir: &Path) -> Result<()> {
+    // Zeros are written too: on an encrypted volume of AWS, missing blocks are random.
     run(Command::new("qemu-img")
-        .args(["convert", "-O", "vmdk", "-o", "subformat=streamOptimized"])
+        .args(["convert", "-S", "0"])
+        .args(["-O", "vmdk", "-o", "subformat=streamOptimized"])
         .args([disk, &dir.join("kontiki.vmdk")]))?;
     let work = tempfile::tempdir()?;
     let copy = work.path().join("disk.raw");

@@ -2,7 +2,7 @@
 //! network.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{Read, Seek, SeekFrom, Write};
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -157,6 +157,17 @@ pub fn portable_program(architecture: Architecture) -> Result<PathBuf> {
 
 pub(crate) fn print_step(step: &str, ms: u128) {
     crate::print_line(&format!("{step}: {ms} ms"));
+}
+
+/// Makes the state partition of a disk image random after its first sector, as it is on an
+/// encrypted volume of a cloud. It has 1 MiB, and so has the partition table after it.
+fn fill_state_with_noise(disk: &Path) -> Result<()> {
+    const SECTOR_BYTES: u32 = 512;
+    let mut disk = File::options().write(true).open(disk)?;
+    disk.seek(SeekFrom::End(i64::from(SECTOR_BYTES) - (2 << 20)))?;
+    let mut noise = File::open("/dev/urandom")?.take((1 << 20) - u64::from(SECTOR_BYTES));
+    std::io::copy(&mut noise, &mut disk)?;
+    Ok(())
 }
 
 fn cache_dir() -> Result<PathBuf> {
@@ -488,6 +499,7 @@ impl NodeVm {
         if !disk.exists() {
             let sparse = ["--sparse=always", "--reflink=auto"];
             command::run(Command::new("cp").args(sparse).args([&image.disk, &disk]))?;
+            fill_state_with_noise(&disk)?;
         }
         self.with_firmware(image)?.start(timeout)
     }

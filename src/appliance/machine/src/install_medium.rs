@@ -11,6 +11,9 @@ pub const ISO_FILE: &str = "kontiki.iso";
 pub const PARTS_DIR: &str = "disk";
 /// The offset of the first root file system.
 pub const ROOT_OFFSET: u64 = 129 << 20;
+/// The start of a state partition that has never been formatted. Zeros would not tell: on
+/// encrypted volumes, blocks that were never written are random.
+pub const UNFORMATTED_MARK: &[u8] = b"Kontiki formats this partition at its first boot.\n";
 /// Where ISO 9660 has the label.
 const LABEL_OFFSET: u64 = 32_768 + 40;
 

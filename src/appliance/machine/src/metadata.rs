@@ -108,6 +108,16 @@ impl MetadataService {
         found.expect("each cloud has a service")
     }
 
+    /// Whether a source counts before this service is asked. Any workload can label its volume
+    /// `cidata`, and it stays attached over a reboot.
+    pub fn is_outranked_by(&self, source: ConfigSource) -> bool {
+        match source {
+            ConfigSource::CommandLine | ConfigSource::Esp => true,
+            ConfigSource::ConfigDrive => self.id == Cloud::Openstack,
+            ConfigSource::NoCloud | ConfigSource::Metadata => false,
+        }
+    }
+
     /// Fetches the machine config; `None` if the machine has no user data. `connect` is
     /// [`connect`], or a fake.
     ///
@@ -302,6 +312,14 @@ mod tests {
     #[test]
     fn the_cloud_is_detected_by_the_firmware() {
         let cloud = |vendor, product| detect(vendor, product).map(|s| s.cloud);
+        let volumes = [
+            ConfigSource::Esp,
+            ConfigSource::ConfigDrive,
+            ConfigSource::NoCloud,
+        ];
+        let first = |cloud| volumes.map(|v| MetadataService::of(cloud).is_outranked_by(v));
+        assert_eq!(first(Cloud::Aws), [true, false, false]);
+        assert_eq!(first(Cloud::Openstack), [true, true, false]);
         assert_eq!(cloud("Amazon EC2\n", "t3.small\n"), Some("AWS"));
         assert_eq!(
             cloud("Google", "Google Compute Engine"),

@@ -8,7 +8,6 @@
 
 use std::fs;
 use std::io::{self, Read};
-use std::os::linux::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use kontiki_machine::boot_entry::{
 };
 use kontiki_machine::pe;
 use kontiki_pki::files::ReadableBy;
-use rustix::fs::{major, minor};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use crate::config_volumes;
@@ -123,16 +121,7 @@ pub fn try_other_slot() -> io::Result<()> {
 
 /// The slot of the running root file system; `None` if it is not on a disk of the node image.
 pub fn running_slot() -> Option<Slot> {
-    Slot::from_partition_name(&partitions::name_of(&root_device()?)?)
-}
-
-/// The directory in sysfs of the device that has the root file system.
-pub(crate) fn root_device() -> Option<PathBuf> {
-    let device = fs::metadata("/").ok()?.st_dev();
-    let (major, minor) = (major(device), minor(device));
-    // The root is a device of dm-verity, on top of it.
-    let mut below = fs::read_dir(format!("/sys/dev/block/{major}:{minor}/slaves")).ok()?;
-    Some(below.next()?.ok()?.path())
+    Slot::from_partition_name(&partitions::name_of(&partitions::root_device()?)?)
 }
 
 /// The boot loader entries on the ESP, which stays mounted for the lifetime of this value.

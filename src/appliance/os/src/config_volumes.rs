@@ -26,8 +26,17 @@ const LABEL_POSITIONS: [(&str, u64, usize); 3] = [
 /// # Errors
 /// A volume cannot be mounted or read.
 pub fn read_all() -> Result<Vec<ConfigCandidate>, SourceError> {
+    read(|_| true)
+}
+
+/// Reads the configs of the volumes of some kinds, and mounts no others.
+///
+/// # Errors
+/// A volume cannot be mounted or read.
+pub fn read(is_read: impl Fn(ConfigSource) -> bool) -> Result<Vec<ConfigCandidate>, SourceError> {
     let mut found = Vec::new();
-    for (source, file_system, device) in config_volumes() {
+    let volumes = config_volumes().into_iter();
+    for (source, file_system, device) in volumes.filter(|(source, ..)| is_read(*source)) {
         let read_error = |e| SourceError::Read {
             config_source: source,
             source: e,

@@ -1,35 +1,37 @@
-//! A DHCP client for one link (RFC 2131). It obtains leases over UDP, and does not apply them.
+//! A DHCP client for one link (RFC 2131). It obtains leases, and does not apply them.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use dhcproto::v4::{DhcpOption, Flags, Message, MessageType, OptionCode};
-use dhcproto::{Decodable, Decoder, Encodable, Encoder};
+use dhcproto::{Decodable, Decoder, Encodable};
 use ipnet::Ipv4Net;
 use kontiki_base::Backoff;
 use kontiki_host::Mac;
-use rustix::net::sockopt::{set_socket_broadcast, set_socket_reuseaddr};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
-use tokio::net::UdpSocket;
-use tokio::time::timeout;
+use kontiki_host::neighbours::broadcast::BroadcastSocket;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
-const CLIENT_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 68);
-const SERVER_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::BROADCAST, 67);
+const CLIENT_PORT: u16 = 68;
+const SERVER_PORT: u16 = 67;
 /// The first request may be lost while the link comes up.
 const RESPONSE_TIMEOUT_INITIAL: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(16);
-const MESSAGE_BYTES_MAX: usize = 1500;
+/// The requests for an extension, before the client asks for an offer.
+const RENEWAL_ATTEMPTS: usize = 5;
+/// Some relays drop shorter messages (RFC 1542).
+const MESSAGE_BYTES_MIN: usize = 300;
 /// The duration of a lease without option 51.
 const LEASE_DURATION_DEFAULT: Duration = Duration::from_secs(3600);
 /// The lower limit for renewals of short leases.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(30);
-const REQUESTED_OPTIONS: [OptionCode; 8] = [
+const REQUESTED_OPTIONS: [OptionCode; 9] = [
     OptionCode::SubnetMask,
     OptionCode::Router,
     OptionCode::DomainNameServer,
     OptionCode::Hostname,
     OptionCode::DomainName,
+    OptionCode::DomainSearch,
     OptionCode::InterfaceMtu,
     OptionCode::NtpServers,
     OptionCode::ClasslessStaticRoute,
@@ -58,8 +60,8 @@ pub struct DhcpLease {
     pub ntp: Vec<Ipv4Addr>,
     /// The host name.
     pub hostname: Option<String>,
-    /// The search domain.
-    pub domain: Option<String>,
+    /// The search domains.
+    pub domains: Vec<String>,
     /// The MTU of the link.
     pub mtu_bytes: Option<u32>,
     /// The duration of the lease.
@@ -99,12 +101,18 @@ impl DhcpLease {
             dns: addresses(OptionCode::DomainNameServer),
             ntp: addresses(OptionCode::NtpServers),
             hostname: match option(OptionCode::Hostname) {
-                Some(DhcpOption::Hostname(name)) => Some(name.clone()),
+                Some(DhcpOption::Hostname(text)) => name(text),
                 _ => None,
             },
-            domain: match option(OptionCode::DomainName) {
-                Some(DhcpOption::DomainName(name)) => Some(name.clone()),
-                _ => None,
+            domains: match [OptionCode::DomainSearch, OptionCode::DomainName].map(option) {
+                [Some(DhcpOption::DomainSearch(list)), _] => {
+                    list.iter().filter_map(|d| name(&d.to_ascii())).collect()
+                }
+                // Servers without a search list put several into this option.
+                [_, Some(DhcpOption::DomainName(text))] => {
+                    text.split(' ').filter_map(name).collect()
+                }
+                _ => Vec::new(),
             },
             mtu_bytes: match option(OptionCode::InterfaceMtu) {
                 Some(DhcpOption::InterfaceMtu(mtu)) => Some(u32::from(*mtu)),
@@ -122,19 +130,26 @@ impl DhcpLease {
     }
 }
 
+/// A name of an option. Some servers end it with a NUL; what is no name would break `resolv.conf`.
+fn name(text: &str) -> Option<String> {
+    let name = text.trim_end_matches(['\0', '.']);
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    (!name.is_empty() && name.chars().all(is_valid)).then(|| name.to_owned())
+}
+
 /// The DHCP client of one link.
 #[derive(Debug)]
 pub struct DhcpClient {
-    link: String,
+    link_index: u32,
     mac: Mac,
     hostname: Option<String>,
 }
 
 impl DhcpClient {
     /// A client for a link that is up. The host name, if any, is sent to servers.
-    pub fn new(link: &str, mac: Mac, hostname: Option<String>) -> DhcpClient {
+    pub fn new(link_index: u32, mac: Mac, hostname: Option<String>) -> DhcpClient {
         DhcpClient {
-            link: link.to_owned(),
+            link_index,
             mac,
             hostname,
         }
@@ -145,42 +160,66 @@ impl DhcpClient {
     /// # Errors
     /// The link was removed, or does not accept packets.
     pub async fn request_lease(&self, previous: Option<&DhcpLease>) -> io::Result<DhcpLease> {
-        let socket = self.socket()?;
+        let socket = BroadcastSocket::open(self.link_index, CLIENT_PORT)?;
+        let previous = previous.map(|lease| lease.address.addr());
+        if let Some(address) = previous
+            && let Some(lease) = self.renew(&socket, address).await?
+        {
+            return Ok(lease);
+        }
         let mut backoff = Backoff::new(RESPONSE_TIMEOUT_INITIAL, RESPONSE_TIMEOUT_MAX);
-        let mut renewing = previous.cloned();
         loop {
-            let wait = backoff.next_delay();
-            let offer = match renewing.take() {
-                // Without a server identifier any server may confirm the lease (INIT-REBOOT).
-                Some(lease) => DhcpLease {
-                    server: None,
-                    ..lease
-                },
-                None => {
-                    let discover = self.message(MessageType::Discover);
-                    match self.exchange(&socket, discover, wait).await? {
-                        Some((MessageType::Offer, offer)) => offer,
-                        _ => continue,
-                    }
-                }
-            };
-            let mut request = self.message(MessageType::Request);
-            let options = request.opts_mut();
-            options.insert(DhcpOption::RequestedIpAddress(offer.address.addr()));
-            if let Some(server) = offer.server {
-                options.insert(DhcpOption::ServerIdentifier(server));
+            let deadline = Instant::now() + backoff.next_delay();
+            let mut discover = self.message(MessageType::Discover);
+            if let Some(address) = previous {
+                discover
+                    .opts_mut()
+                    .insert(DhcpOption::RequestedIpAddress(address));
             }
-            if let Some((MessageType::Ack, lease)) = self.exchange(&socket, request, wait).await? {
-                return Ok(lease);
+            if let Some((MessageType::Offer, offer)) =
+                exchange(&socket, &discover, deadline).await?
+            {
+                let mut request = self.message(MessageType::Request);
+                let options = request.set_xid(discover.xid()).opts_mut();
+                options.insert(DhcpOption::RequestedIpAddress(offer.address.addr()));
+                if let Some(server) = offer.server {
+                    options.insert(DhcpOption::ServerIdentifier(server));
+                }
+                let deadline = Instant::now() + backoff.next_delay();
+                if let Some((MessageType::Ack, lease)) =
+                    exchange(&socket, &request, deadline).await?
+                {
+                    return Ok(lease);
+                }
+            }
+            // A server that refuses at once is not asked at once.
+            sleep_until(deadline).await;
+        }
+    }
+
+    /// Asks all servers to extend the lease of an address. `None` if one refuses, or none answers.
+    async fn renew(
+        &self,
+        socket: &BroadcastSocket,
+        address: Ipv4Addr,
+    ) -> io::Result<Option<DhcpLease>> {
+        let mut request = self.message(MessageType::Request);
+        request.set_ciaddr(address);
+        let mut backoff = Backoff::new(RESPONSE_TIMEOUT_INITIAL, RESPONSE_TIMEOUT_MAX);
+        for _ in 0..RENEWAL_ATTEMPTS {
+            let deadline = Instant::now() + backoff.next_delay();
+            if let Some((kind, lease)) = exchange(socket, &request, deadline).await? {
+                return Ok((kind == MessageType::Ack).then_some(lease));
             }
         }
+        Ok(None)
     }
 
     fn message(&self, kind: MessageType) -> Message {
         let mut message = Message::default();
         message
             .set_xid(rand::random())
-            // The link cannot receive unicast packets before it has an address.
+            // A switch may drop what is sent to an address before it is leased.
             .set_flags(Flags::default().set_broadcast())
             .set_chaddr(&self.mac.0);
         let options = message.opts_mut();
@@ -191,42 +230,29 @@ impl DhcpClient {
         }
         message
     }
+}
 
-    /// Sends a message and waits for the response; `None` after the timeout.
-    async fn exchange(
-        &self,
-        socket: &UdpSocket,
-        message: Message,
-        response_timeout: Duration,
-    ) -> io::Result<Option<(MessageType, DhcpLease)>> {
-        let mut bytes = Vec::new();
-        message
-            .encode(&mut Encoder::new(&mut bytes))
-            .map_err(io::Error::other)?;
-        socket.send_to(&bytes, SERVER_ADDRESS).await?;
-        let response = async {
-            let mut buffer = [0; MESSAGE_BYTES_MAX];
-            loop {
-                let (n, _) = socket.recv_from(&mut buffer).await?;
-                if let Some(response) = parse_response(&buffer[..n], &message) {
-                    return Ok(response);
-                }
+/// Sends a message and waits for the response; `None` after the deadline.
+async fn exchange(
+    socket: &BroadcastSocket,
+    message: &Message,
+    deadline: Instant,
+) -> io::Result<Option<(MessageType, DhcpLease)>> {
+    let mut bytes = message.to_vec().map_err(io::Error::other)?;
+    bytes.resize(bytes.len().max(MESSAGE_BYTES_MIN), 0);
+    socket.send(message.ciaddr(), SERVER_PORT, &bytes)?;
+    let wants_offer = message.opts().msg_type() == Some(MessageType::Discover);
+    let response = async {
+        loop {
+            let response = parse_response(&socket.receive().await?, message);
+            // The offer of a second server can arrive after the request to the first.
+            if let Some(response) = response.filter(|r| (r.0 == MessageType::Offer) == wants_offer)
+            {
+                return Ok(response);
             }
-        };
-        timeout(response_timeout, response).await.ok().transpose()
-    }
-
-    fn socket(&self) -> io::Result<UdpSocket> {
-        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-        let socket = socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?;
-        set_socket_reuseaddr(&socket, true)?;
-        set_socket_broadcast(&socket, true)?;
-        let socket = UdpSocket::from_std(socket.into())?;
-        // The socket is bound to the link first, because the clients of all links share the port.
-        socket.bind_device(Some(self.link.as_bytes()))?;
-        rustix::net::bind(&socket, &CLIENT_ADDRESS)?;
-        Ok(socket)
-    }
+        }
+    };
+    timeout_at(deadline, response).await.ok().transpose()
 }
 
 /// The type and the lease of a packet that responds to this request.
@@ -247,7 +273,7 @@ pub fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, 
 /// that it cannot read, and has debug assertions on the lengths of some.
 fn without_unused_options(packet: &[u8]) -> Option<Vec<u8>> {
     let (header, mut options) = packet.split_at_checked(HEADER_BYTES)?;
-    let mut kept = header.to_vec();
+    let (mut kept, mut search_list) = (header.to_vec(), Vec::<u8>::new());
     while let [code, length, ..] = *options {
         let code = OptionCode::from(code);
         let option_bytes = match code {
@@ -257,20 +283,29 @@ fn without_unused_options(packet: &[u8]) -> Option<Vec<u8>> {
         };
         let option;
         (option, options) = options.split_at_checked(option_bytes)?;
-        if REQUESTED_OPTIONS.contains(&code) || PROTOCOL_OPTIONS.contains(&code) {
+        if code == OptionCode::DomainSearch {
+            search_list.extend(option);
+        } else if REQUESTED_OPTIONS.contains(&code) || PROTOCOL_OPTIONS.contains(&code) {
             kept.extend(option);
         }
     }
+    // It comes last, as administrators often encode it wrongly.
+    kept.extend(search_list);
     kept.push(OptionCode::End.into());
     Some(kept)
 }
 
 #[cfg(test)]
+mod dnsmasq_tests;
+
+#[cfg(test)]
 mod tests {
+    use dhcproto::Encoder;
+
     use super::*;
 
     fn client() -> DhcpClient {
-        DhcpClient::new("eth0", Mac([2, 0, 0, 0, 0, 1]), None)
+        DhcpClient::new(1, Mac([2, 0, 0, 0, 0, 1]), None)
     }
 
     fn respond(request: &Message, options: Vec<DhcpOption>) -> Option<(MessageType, DhcpLease)> {

@@ -10,11 +10,13 @@ use std::path::Path;
 
 use kontiki_base::error_chain;
 use kontiki_host::command::{CommandError, HostProgram};
+use kontiki_machine::install_medium::UNFORMATTED_MARK;
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
 use tokio::process::Command;
 
 use crate::encryption::INCOMPLETE_LABEL;
+use crate::partitions;
 
 /// The number of zero bytes at the start of a disk that counts as empty.
 const BLANK_BYTES: usize = 128 << 10;
@@ -37,6 +39,8 @@ pub(crate) enum DiskContent {
         size_bytes: u64,
     },
     Encrypted,
+    /// Random bytes: a new volume of a cloud that encrypts, or data without a header.
+    Random,
     Unknown,
 }
 
@@ -50,10 +54,27 @@ pub(crate) fn inspect(device: &Path, checks_end: bool) -> io::Result<(DiskConten
     let content = if start.iter().any(|b| *b != 0) {
         classify(&start)
     } else {
-        let is_empty = !checks_end || crate::partitions::has_empty_edges(device, size_bytes)?;
+        let is_empty = !checks_end || partitions::has_empty_edges(device, size_bytes)?;
         is_empty.then_some(DiskContent::Empty)
     };
-    Ok((content.unwrap_or(DiskContent::Unknown), size_bytes))
+    let content = match content {
+        Some(known) => known,
+        None if partitions::has_edges(device, size_bytes, is_unwritten)? => DiskContent::Random,
+        None => DiskContent::Unknown,
+    };
+    Ok((content, size_bytes))
+}
+
+/// Whether a block has only zeros, or no byte that is more frequent than chance allows. Signatures
+/// are padded with zeros.
+fn is_unwritten(block: &[u8]) -> bool {
+    /// The mean is 16. One random block in 10^12 exceeds this.
+    const COUNT_MAX: usize = 56;
+    let mut counts = [0; 256];
+    for byte in block {
+        counts[usize::from(*byte)] += 1;
+    }
+    counts[0] == block.len() || counts.iter().all(|count| *count <= COUNT_MAX)
 }
 
 fn classify(start: &[u8]) -> Option<DiskContent> {
@@ -61,6 +82,9 @@ fn classify(start: &[u8]) -> Option<DiskContent> {
     const XFS_IS_IN_PROGRESS: usize = 126;
     const EXT4_SUPERBLOCK: usize = 1024;
     let bytes = |offset: usize| start.get(offset..offset + 4)?.try_into().ok();
+    if start.starts_with(UNFORMATTED_MARK) {
+        return Some(DiskContent::Empty);
+    }
     if start.starts_with(b"LUKS\xba\xbe") {
         let label = start.get(LUKS_LABEL..)?;
         let is_incomplete = label.starts_with(INCOMPLETE_LABEL.as_bytes());
@@ -166,6 +190,20 @@ async fn repair(command: &[&str], is_permitted: bool) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn random_contents_are_told_from_signatures_and_from_the_mark() {
+        let disk = tempfile::NamedTempFile::new().expect("a file");
+        let content = || inspect(disk.path(), true).expect("readable").0;
+        let write = |bytes: &[u8], at| disk.as_file().write_all_at(bytes, at).expect("written");
+        write(&Vec::from_iter(rand::random_iter::<u8>().take(3 << 20)), 0);
+        assert_eq!(content(), DiskContent::Random);
+        write(&[0; 512], (3 << 20) - 512);
+        write(b"RAID", (3 << 20) - 512);
+        assert_eq!(content(), DiskContent::Unknown);
+        write(UNFORMATTED_MARK, 0);
+        assert_eq!(content(), DiskContent::Empty);
+    }
 
     #[tokio::test]
     async fn disk_contents_are_classified() {

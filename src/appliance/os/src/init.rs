@@ -189,7 +189,7 @@ async fn start(
         // The administrator needs the machine API, to see the error or to unlock the disk.
         let name = node_name(&config);
         let network = NetworkManager::start(&config.network, name, &links, tasks).await?;
-        let links = tokio::time::timeout(RETRY_MAX, network.wait_for_address()).await;
+        let links = network.wait_for_address().await;
         console.update(|s| s.addresses = addresses(&links.unwrap_or_default()));
     }
     prepared?;
@@ -233,7 +233,7 @@ async fn start(
             "no link has {own}, the `node.ip` of the machine config"
         );
     }
-    let link_statuses = network.wait_for_address().await;
+    let link_statuses = network.wait_for_address().await?;
     let name = hostname(&config, &link_statuses, network.first_mac());
     identity::set_hostname(&name).with_context(|| format!("cannot set the hostname to {name}"))?;
     let disks = state_disk::mount_further_disks(&config.disks).await;
@@ -337,23 +337,26 @@ async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
 /// of the cloud.
 async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedConfig> {
     let command_line = std::fs::read_to_string("/proc/cmdline")?;
-    let candidates = tokio::task::spawn_blocking(config_volumes::read_all).await??;
-    let found = sources::resolve(&command_line, candidates);
-    let (Err(SourceError::NotFound), Some(service)) = (&found, detect_cloud()) else {
+    let cloud = detect_cloud();
+    let comes_first = move |source| cloud.is_none_or(|cloud| cloud.is_outranked_by(source));
+    let candidates = tokio::task::spawn_blocking(move || config_volumes::read(comes_first));
+    let found = sources::resolve(&command_line, candidates.await??);
+    let (Err(SourceError::NotFound), Some(service)) = (&found, cloud) else {
         return Ok(found?);
     };
     // This network configuration is temporary, because the machine config can have another one.
     let temporary = tasks.child();
     let network = NetworkManager::start(&NetworkConfig::default(), None, links, &temporary).await?;
-    network.wait_for_address().await;
+    network.wait_for_address().await?;
     let candidate = tokio::task::spawn_blocking(|| service.fetch_config(metadata::connect)).await?;
     temporary.stop().await;
     let candidate: Option<ConfigCandidate> = candidate
         .with_context(|| format!("{} does not provide the machine config", service.cloud))?;
-    Ok(sources::resolve(
-        &command_line,
-        candidate.into_iter().collect(),
-    )?)
+    let candidates = match candidate {
+        Some(user_data) => vec![user_data],
+        None => tokio::task::spawn_blocking(config_volumes::read_all).await??,
+    };
+    Ok(sources::resolve(&command_line, candidates)?)
 }
 
 fn detect_cloud() -> Option<&'static metadata::MetadataService> {

@@ -64,7 +64,7 @@ impl fmt::Display for Disk {
 
 /// Whether this system has booted from the ISO.
 pub fn runs_from_iso() -> bool {
-    let device = crate::bootloader::root_device();
+    let device = partitions::root_device();
     device.is_some_and(|device| device.join("loop").exists())
 }
 

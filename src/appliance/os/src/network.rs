@@ -20,6 +20,7 @@ mod resolv_conf;
 /// The metric of the first link's default route. It is the lowest, so that the first link is
 /// preferred.
 const FIRST_LINK_METRIC: u32 = 100;
+const ADDRESS_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(1);
 
 /// The links of the machine config cannot be configured.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +33,9 @@ pub enum NetworkError {
         /// The links of the machine.
         present: String,
     },
+    /// No link has got an address.
+    #[error("waiting for an address; links: {0}")]
+    NoAddress(String),
     /// The kernel refused a change.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -48,8 +52,8 @@ pub struct LinkStatus {
     pub ntp: Vec<IpAddr>,
     /// The host name from DHCP.
     pub hostname: Option<String>,
-    /// The search domain from DHCP.
-    pub domain: Option<String>,
+    /// The search domains from DHCP.
+    pub domains: Vec<String>,
 }
 
 /// The status of all configured links, by name.
@@ -96,11 +100,9 @@ impl NetworkManager {
             };
             manager.apply_static(&link_config).await?;
             if link_config.uses_dhcp() {
-                let client = Arc::new(DhcpClient::new(
-                    &link.0,
-                    link.1,
-                    hostname.map(str::to_owned),
-                ));
+                let found = links.link(&link.0).await?;
+                let index = found.ok_or(LinkError::NoLink(link.0.clone()))?.index;
+                let client = Arc::new(DhcpClient::new(index, link.1, hostname.map(str::to_owned)));
                 let (manager, token) = (Arc::new(manager), tasks.token().clone());
                 tasks.spawn_restarting(format!("dhcp {}", link.0), move || {
                     let (manager, client, token) = (manager.clone(), client.clone(), token.clone());
@@ -121,14 +123,21 @@ impl NetworkManager {
     }
 
     /// Waits until a link has an address, and returns the status of all links.
-    pub async fn wait_for_address(&self) -> LinkStatuses {
+    ///
+    /// # Errors
+    /// There is no link, or none gets an address in time. A new manager also finds cards that have
+    /// appeared since.
+    pub async fn wait_for_address(&self) -> Result<LinkStatuses, NetworkError> {
         let mut status = self.status.subscribe();
+        let names = Vec::from_iter(status.borrow().keys().cloned());
+        if names.is_empty() {
+            return Err(NetworkError::NoAddress("none".into()));
+        }
         let is_connected =
             |links: &LinkStatuses| links.values().any(|link| !link.addresses.is_empty());
-        match status.wait_for(is_connected).await {
-            Ok(links) => links.clone(),
-            // The tasks that configure the links have ended.
-            Err(_) => std::future::pending().await,
+        match tokio::time::timeout(ADDRESS_TIMEOUT, status.wait_for(is_connected)).await {
+            Ok(Ok(links)) => Ok(links.clone()),
+            _ => Err(NetworkError::NoAddress(names.join(", "))),
         }
     }
 
@@ -340,7 +349,7 @@ impl LinkManager {
             status.dns = v4(&lease.dns);
             status.ntp = v4(&lease.ntp);
             status.hostname.clone_from(&lease.hostname);
-            status.domain.clone_from(&lease.domain);
+            status.domains.clone_from(&lease.domains);
         });
         Ok(())
     }

@@ -3,11 +3,13 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::linux::fs::MetadataExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use gpt::{GptConfig, GptError};
 use kontiki_host::partitions as kernel;
+use rustix::fs::{major, minor};
 
 /// The name of the EFI system partition.
 pub(crate) const ESP_PARTITION_NAME: &str = "esp";
@@ -101,19 +103,36 @@ fn extend_last_partition(disk: &Path, number: u32) -> Result<Option<(u64, u64)>,
 
 /// Whether a disk of this size has only zeros near both ends.
 pub(crate) fn has_empty_edges(device: &Path, bytes: u64) -> io::Result<bool> {
+    has_edges(device, bytes, |block| block.iter().all(|byte| *byte == 0))
+}
+
+/// Whether all blocks of 4 KiB near both ends of a disk pass a test.
+pub(crate) fn has_edges(device: &Path, bytes: u64, test: fn(&[u8]) -> bool) -> io::Result<bool> {
     let (file, mut edge) = (File::open(device)?, vec![0; EDGE_BYTES as usize]);
     for offset in [0, bytes.saturating_sub(EDGE_BYTES)] {
         file.read_exact_at(&mut edge, offset)?;
-        if edge.iter().any(|byte| *byte != 0) {
+        if !edge.chunks(4096).all(test) {
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Finds the device of a partition by its name in the partition table.
+/// The directory in sysfs of the device that has the root file system.
+pub(crate) fn root_device() -> Option<PathBuf> {
+    let device = fs::metadata("/").ok()?.st_dev();
+    let (major, minor) = (major(device), minor(device));
+    // The root is a device of dm-verity, on top of it.
+    let mut below = fs::read_dir(format!("/sys/dev/block/{major}:{minor}/slaves")).ok()?;
+    Some(below.next()?.ok()?.path())
+}
+
+/// Finds the device of a partition by its name in the partition table. If the machine runs from a
+/// disk, no other counts: that of another node may be attached.
 pub(crate) fn find_by_name(name: &str) -> Option<PathBuf> {
-    let mut devices = fs::read_dir("/sys/class/block").ok()?.flatten();
+    let root = root_device().filter(|root| name_of(root).is_some());
+    let dir = root.map_or("/sys/class/block".into(), |root| root.join(".."));
+    let mut devices = fs::read_dir(dir).ok()?.flatten();
     let device = devices.find(|d| name_of(&d.path()).as_deref() == Some(name))?;
     Some(Path::new("/dev").join(device.file_name()))
 }

@@ -62,6 +62,9 @@ pub enum StateDiskError {
     /// The disk is not empty, and has no known file system.
     #[error("the disk {} has foreign contents; to use it, overwrite its first and its last MiB with zeros and reboot", .0.display())]
     UnknownContent(PathBuf),
+    /// The disk has random contents.
+    #[error("the disk {} has random contents; if it is a new volume, set `disks.randomIsEmpty`", .0.display())]
+    RandomContent(PathBuf),
     /// The config asks for encryption, and the disk has a plain file system.
     #[error("the disk {} has data that is not encrypted; erase it, or remove `disks.encryption`", .0.display())]
     NotEncrypted(PathBuf),
@@ -188,6 +191,10 @@ async fn mount_disk(
         tracing::info!(partition = %device.display(), "extended the state partition to the end of its disk");
     }
     let (content, size_bytes) = file_system::inspect(device, !is_state).map_err(unusable)?;
+    let content = match content {
+        DiskContent::Random if config.is_some_and(|c| c.random_is_empty) => DiskContent::Empty,
+        other => other,
+    };
     if content != DiskContent::Encrypted {
         // An open disk must not stay beside another one, whose config could name other clients.
         encryption::close(name).await?;
@@ -216,6 +223,7 @@ async fn mount_disk(
             encryption::open(&path, name, key.as_deref()).await?;
             mapped.to_string_lossy()
         }
+        DiskContent::Random => return Err(StateDiskError::RandomContent(device.to_owned())),
         DiskContent::Unknown => return Err(StateDiskError::UnknownContent(device.to_owned())),
         _ if wants_encryption => return Err(StateDiskError::NotEncrypted(device.to_owned())),
         _ => path.clone(),

@@ -353,6 +353,11 @@ pub struct DisksConfig {
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("x-effect" = Effect::Reboot))]
     pub mounts: BTreeMap<String, PathBuf>,
+    /// Takes a disk with random contents for empty, as new encrypted volumes of AWS and OpenStack
+    /// have them. A disk that is encrypted without a header looks the same, and would be formatted.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(extend("x-effect" = Effect::Reboot))]
+    pub random_is_empty: bool,
     /// Runs the iSCSI initiator, for `iscsi` volumes and drivers such as Longhorn. `{}` is enough.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(extend("x-effect" = Effect::Reboot))]

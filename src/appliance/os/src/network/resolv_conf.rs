@@ -45,10 +45,8 @@ fn render(config: &NetworkConfig, links: &LinkStatuses) -> String {
         config.nameservers.iter().collect()
     };
     let domains: Vec<&str> = if config.search_domains.is_empty() {
-        links
-            .values()
-            .filter_map(|link| link.domain.as_deref())
-            .collect()
+        let all = links.values().flat_map(|link| &link.domains);
+        all.map(String::as_str).collect()
     } else {
         config.search_domains.iter().map(String::as_str).collect()
     };
@@ -72,7 +70,7 @@ mod tests {
         let mut config = NetworkConfig::default();
         let status = LinkStatus {
             dns: vec!["192.0.2.53".parse().expect("an address")],
-            domain: Some("example.com".into()),
+            domains: vec!["example.com".into()],
             ..LinkStatus::default()
         };
         let links = LinkStatuses::from([("eth0".into(), status.clone()), ("eth1".into(), status)]);

@@ -39,6 +39,25 @@ async fn links_are_found_by_name_or_mac_address_or_are_created() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_an_address_ends_so_that_a_late_card_is_found() {
+    let network = NetworkManager {
+        status: Arc::new(watch::Sender::new(LinkStatuses::new())),
+        first_mac: Mac::default(),
+    };
+    let error = async || {
+        network
+            .wait_for_address()
+            .await
+            .expect_err("none")
+            .to_string()
+    };
+    assert_eq!(error().await, "waiting for an address; links: none");
+    let card = LinkStatuses::from([("eth0".into(), LinkStatus::default())]);
+    network.status.send_replace(card);
+    assert_eq!(error().await, "waiting for an address; links: eth0");
+}
+
 #[tokio::test]
 async fn static_addresses_and_routes_are_set() {
     let (host, fake) = HostNetwork::fake();
