@@ -34,6 +34,12 @@ data "aws_ec2_instance_type" "machines" {
       condition     = contains(self.supported_architectures, local.architecture)
       error_message = "${each.value} is not for ${var.architecture}. Change `architecture` or `${each.key}_type`."
     }
+
+    # The image knows AWS by the vendor of the firmware.
+    postcondition {
+      condition     = self.hypervisor != "xen"
+      error_message = "${each.value} runs on Xen, where a machine does not find its config. Set `${each.key}_type` to a Nitro type, such as ${local.default_type}."
+    }
   }
 }
 

@@ -93,9 +93,10 @@ resource "google_compute_backend_service" "cluster" {
     for_each = each.key == "api" || var.workers == 0 ? google_compute_instance_group.masters[*].id : [google_compute_region_instance_group_manager.workers.instance_group]
 
     content {
-      group           = backend.value
-      balancing_mode  = "CONNECTION"
-      max_connections = 10000
+      group          = backend.value
+      balancing_mode = "CONNECTION"
+      # Google refuses `max_connections` for a regional group.
+      max_connections_per_instance = 10000
     }
   }
 }

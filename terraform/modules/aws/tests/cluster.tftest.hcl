@@ -204,6 +204,16 @@ run "public_addresses_and_no_ingress" {
   }
 }
 
+run "xen" {
+  command         = plan
+  expect_failures = [data.aws_ec2_instance_type.machines]
+
+  override_data {
+    target = data.aws_ec2_instance_type.machines["worker"]
+    values = { supported_architectures = ["x86_64"], hypervisor = "xen" }
+  }
+}
+
 run "wrong_architecture" {
   command         = plan
   expect_failures = [data.aws_ec2_instance_type.machines]

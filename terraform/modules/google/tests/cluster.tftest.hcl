@@ -154,6 +154,11 @@ run "existing_network_and_arm64" {
   }
 
   assert {
+    condition     = alltrue(flatten([for service in google_compute_backend_service.cluster : [for backend in service.backend : backend.max_connections_per_instance == 10000]]))
+    error_message = "A backend has no limit for each instance, which is the only kind that a regional group takes."
+  }
+
+  assert {
     condition     = strcontains(output.addons, "10.9.0.2")
     error_message = "Volumes are not on Filestore."
   }
