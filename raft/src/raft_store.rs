@@ -142,8 +142,10 @@ impl RaftStore {
     /// # Errors
     /// [`ClusterError::Store`] when there is no leader.
     pub async fn members(&self) -> Result<Vec<MemberStatus>, ClusterError> {
-        self.on_raft_thread(|node| async move { admin::members(&node).await })
-            .await?
+        let listed = self.on_raft_thread(|node| async move { admin::members(&node).await });
+        // A store that has closed itself, as after its removal, says why.
+        let explain = |closed| self.core.check_serving().err().unwrap_or(closed);
+        listed.await.map_err(explain)?
     }
 
     /// The members as this one last knew them, which needs no leader. Those that respond now are

@@ -167,10 +167,13 @@ impl StoreCore {
                 quota_bytes,
                 smaller_peer,
             } => format!(
-                "the objects take {} MiB of each master's memory, and their quota is {} MiB: delete objects, or add memory to {}",
+                "objects and connections take {} MiB of a master's memory, and may take {} MiB: delete objects, or add memory to {}",
                 mib(bytes),
                 mib(quota_bytes),
                 smaller_peer.as_deref().unwrap_or("the masters")
+            ),
+            MemoryShortage::Peer(name) => format!(
+                "the objects fill the memory that {name} has for them: delete objects, or add memory to the smallest master"
             ),
             MemoryShortage::Resident { bytes, limit_bytes } => format!(
                 "a master uses {} of its {} MiB of memory: add memory, or delete objects and restart it",

@@ -225,8 +225,8 @@ pub(crate) trait PeerTransport: Send + Sync + 'static {
 }
 
 /// The health failure of a member that was removed from the cluster.
-pub(crate) const REMOVED_MEMBER_MESSAGE: &str = "this master was removed from the cluster: to let it join again, stop it, empty its data \
-                       directory, and start it with `kontiki join`";
+pub(crate) const REMOVED_MEMBER_MESSAGE: &str = "this master was removed from the cluster: use another master. To let it join again, run \
+                       `kontiki reset` on it, and then `kontiki join`";
 
 /// openraft's network, over a [`PeerTransport`].
 pub(super) struct RaftNetwork {

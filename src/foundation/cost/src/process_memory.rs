@@ -86,6 +86,8 @@ pub enum MemoryShortage {
         /// The smaller machine from which the quota follows.
         smaller_peer: Option<String>,
     },
+    /// The peer of this name has one of the other shortages.
+    Peer(String),
     /// The process has nearly all memory, whatever for.
     Resident {
         /// Its anonymous memory.
@@ -114,6 +116,7 @@ pub struct ProcessMemory {
     peer_limit_bytes: AtomicU64,
     peer: Mutex<String>,
     was_full: AtomicBool,
+    full_peer: Mutex<Option<String>>,
 }
 
 impl Default for ProcessMemory {
@@ -141,6 +144,7 @@ impl ProcessMemory {
             peer_limit_bytes: AtomicU64::new(u64::MAX),
             peer: Mutex::default(),
             was_full: AtomicBool::default(),
+            full_peer: Mutex::default(),
         };
         memory.record(limit_bytes, 0);
         memory
@@ -161,6 +165,11 @@ impl ProcessMemory {
         let (limit_bytes, name) = peer.unwrap_or((u64::MAX, String::new()));
         *self.peer.lock() = name;
         self.peer_limit_bytes.store(limit_bytes, Relaxed);
+    }
+
+    /// Takes the name of a peer whose memory is full. A leader needs more for the same state.
+    pub fn record_full_peer(&self, name: Option<String>) {
+        *self.full_peer.lock() = name;
     }
 
     /// The memory of the machine, or the limit of the cgroup.
@@ -191,9 +200,15 @@ impl ProcessMemory {
         (self.heap_bytes)() >= self.limit_bytes() / 8 * 5
     }
 
-    /// Why the state must not grow. Once it has reached its quota it has to fall a little below,
-    /// or the end of each request would lift the refusal.
+    /// Why the state must not grow.
     pub fn shortage(&self) -> Option<MemoryShortage> {
+        let of_peer = || self.full_peer.lock().clone().map(MemoryShortage::Peer);
+        self.own_shortage().or_else(of_peer)
+    }
+
+    /// The shortage of this process. Once the state has reached its quota it has to fall a little
+    /// below, or the end of each request would lift the refusal.
+    pub fn own_shortage(&self) -> Option<MemoryShortage> {
         let (bytes, quota_bytes) = (self.state_bytes(), self.state_quota_bytes());
         let was_full = self.was_full.load(Relaxed);
         let is_full = bytes >= quota_bytes - u64::from(was_full) * (quota_bytes / 32);
