@@ -30,7 +30,7 @@ use crate::plan::GatewayPlan;
 use crate::plan_updater::{CachedObjects, PlanUpdate};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
-    BackendTlsPolicyView, ClientValidation, GatewayClassView, GatewayView,
+    BackendTlsPolicyView, ClientValidation, GatewayClassView, GatewayView, ListenerSetView,
 };
 use addresses::Reachability;
 
@@ -217,7 +217,17 @@ impl GatewayStatusWriter {
         objects: &CachedObjects,
     ) {
         let listeners = plan.gateway_api_state().listeners();
-        let Some((set, served)) = objects.listener_set(&name).zip(listeners.sets.get(&name)) else {
+        let Some(set) = objects.listener_set(&name) else {
+            return;
+        };
+        let Some(served) = listeners.sets.get(&name) else {
+            let gateway = set.spec.parent_ref.object_name(&name.namespace);
+            if objects.gateway(&gateway).is_none()
+                && let Some(status) = orphan_status(&set, self.clock.now())
+            {
+                self.patch_status_if_changed(listener_sets(), &set.metadata, &set.status, status)
+                    .await;
+            }
             return;
         };
         let parent = (ParentKind::ListenerSet, name);
@@ -261,6 +271,22 @@ impl GatewayStatusWriter {
 
 fn conditions_of(status: &Value) -> &[Value] {
     list(status, &["conditions"])
+}
+
+/// The status of a ListenerSet whose Gateway is gone, if it still looks accepted. One whose Gateway
+/// has another class is left to the controller of that.
+fn orphan_status(set: &ListenerSetView, now: Timestamp) -> Option<Value> {
+    let old = conditions_of(&set.status);
+    old.iter().find(|c| c["status"] == "True")?;
+    let conditions = [
+        ("Accepted", "ParentNotAccepted"),
+        ("Programmed", "ParentNotProgrammed"),
+    ]
+    .map(|(kind, reason)| Condition::new_false(kind, reason, "the Gateway does not exist"));
+    Some(Value::serialized(&ParentStatus {
+        conditions: conditions_to_json(&conditions, old, set.metadata.generation, now),
+        listeners: Vec::new(),
+    }))
 }
 
 /// The status of a policy: its conditions, for each Gateway whose routes lead to one of its
@@ -394,5 +420,24 @@ fn parent_status(
     ParentStatus {
         conditions: conditions_to_json(conditions, conditions_of(current), generation, now),
         listeners: listeners.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_listener_set_without_its_gateway_stops_looking_accepted() {
+        let status_after = |status: &Value| {
+            let set = kontiki_json::from_value(json!({"status": status})).expect("valid");
+            orphan_status(&set, Timestamp::UNIX_EPOCH)
+        };
+        let accepted = json!({"conditions": [{"type": "Accepted", "status": "True"}]});
+        let orphaned = status_after(&accepted).expect("a change");
+        assert_eq!(orphaned["conditions"][0]["reason"], "ParentNotAccepted");
+        assert_eq!(status_after(&orphaned), None);
     }
 }
