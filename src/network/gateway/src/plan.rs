@@ -34,8 +34,8 @@ use crate::backends::{BackendRef, PortRef};
 use crate::budget::{self, BUDGET, SERVICE_ENDPOINTS_MAX};
 use crate::change::{GatewayObjectChange, ParentId, RouteId};
 use crate::config::{
-    ConfigKeys, GatewayBackend, GatewayConfig, ListenerProtocol, ProxyListener, SocketPort,
-    TlsCertificate,
+    ConfigKeys, GatewayBackend, GatewayConfig, HostKey, ListenerProtocol, ProxyListener,
+    SocketPort, TlsCertificate,
 };
 use crate::gateway_api::state::GatewayState;
 use crate::gateway_api::{backend_tls, covering_wildcards};
@@ -105,6 +105,8 @@ pub struct GatewayPlan {
     route_budgets: NamespaceBudgets<RouteId>,
     /// The conflicts between the objects of each hostname.
     host_problems: BTreeMap<String, HostProblems>,
+    /// The virtual hosts that each hostname has in the configuration.
+    host_keys: BTreeMap<String, Vec<HostKey>>,
     config: GatewayConfig,
 }
 
@@ -128,6 +130,7 @@ impl GatewayPlan {
             ingress_budgets: NamespaceBudgets::new(BUDGET),
             route_budgets: NamespaceBudgets::new(BUDGET),
             host_problems: BTreeMap::new(),
+            host_keys: BTreeMap::new(),
             config: GatewayConfig::default(),
         }
     }
@@ -270,7 +273,8 @@ impl GatewayPlan {
         for service in &services {
             is_changed |= self.resolve_backends(service, objects);
         }
-        is_changed | self.set_listeners()
+        // Every change of a listener or of a route has a hostname, which may be empty.
+        is_changed | (!hosts.is_empty() && self.set_listeners())
     }
 
     /// The Ingresses that have to be translated again.

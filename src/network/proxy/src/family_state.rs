@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use kontiki_base::{HasIpFamily, IpFamily, error_chain};
-use kontiki_host::HostNetwork;
+use kontiki_host::{HostNetwork, Link};
 
 use crate::backend::ProxyBackend;
 use crate::config::{ProxyConfig, ProxyFamily};
@@ -13,7 +13,7 @@ use crate::error::ProxyError;
 use crate::load_balancer_ips::{self, LoadBalancerIps};
 use crate::plan::ProxyPlan;
 use crate::selected_backend::SelectedBackend;
-use crate::service_interface::{self, ServiceRange};
+use crate::service_interface::{self, SERVICE_INTERFACE, ServiceRange};
 
 /// The state of one family.
 pub(crate) struct FamilyState {
@@ -24,6 +24,8 @@ pub(crate) struct FamilyState {
     pub(crate) backend: Box<dyn ProxyBackend>,
     pub(crate) plan: ProxyPlan,
     pub(crate) load_balancer_ips: LoadBalancerIps,
+    /// The link of the announcements, which is looked up again for each new address.
+    node_link: Option<Link>,
 }
 
 impl FamilyState {
@@ -48,6 +50,7 @@ impl FamilyState {
             backend: selected.create_backend(config, family, host),
             plan: ProxyPlan::default(),
             load_balancer_ips: LoadBalancerIps::default(),
+            node_link: None,
         }
     }
 
@@ -68,16 +71,30 @@ impl FamilyState {
     /// load balancers. Returns false on failure.
     pub(crate) async fn ensure_service_interface(&self) -> bool {
         let announced = self.load_balancer_ips.desired();
-        self.assign(&announced, &announced).await
+        self.assign(&announced, None).await
     }
 
-    /// As [`FamilyState::ensure_service_interface`], if the link has all `announced` addresses but
-    /// the `missing` ones.
-    async fn assign(&self, announced: &BTreeSet<IpAddr>, missing: &BTreeSet<IpAddr>) -> bool {
+    /// As [`FamilyState::ensure_service_interface`], with the `present` addresses of load balancers
+    /// if they are known.
+    async fn assign(
+        &self,
+        announced: &BTreeSet<IpAddr>,
+        present: Option<&BTreeSet<IpAddr>>,
+    ) -> bool {
+        let missing = &present.map_or_else(|| announced.clone(), |present| announced - present);
         let (links, range) = (&*self.host.links, self.service_range);
         let update = async {
             service_interface::ensure(&self.host, range, &(&self.local_vips | missing)).await?;
             service_interface::assign_ipv6_to_node_link(links, range.node_ip, missing).await?;
+            if let Some(present) = present.filter(|_| self.family() == IpFamily::V4) {
+                let gone = present.difference(announced);
+                for ip in gone.filter(|ip| !self.local_vips.contains(ip)) {
+                    links
+                        .remove_address(SERVICE_INTERFACE, (*ip).into())
+                        .await?;
+                }
+                return Ok(());
+            }
             let keep = |ip: IpAddr| {
                 ip.family() != self.family()
                     || self.local_vips.contains(&ip)
@@ -110,8 +127,9 @@ impl FamilyState {
             );
             return;
         }
-        let new = &ips - &self.load_balancer_ips.assigned;
-        if !self.assign(&ips, if is_synced { &new } else { &ips }).await {
+        let present = &self.load_balancer_ips.assigned;
+        self.node_link.take_if(|_| !ips.is_subset(present));
+        if !self.assign(&ips, is_synced.then_some(present)).await {
             // Some may have been removed before the failure.
             self.load_balancer_ips
                 .assigned
@@ -125,14 +143,17 @@ impl FamilyState {
     /// Sends the announcements of load balancer addresses that are due.
     pub(crate) async fn announce(&mut self) {
         let due = self.load_balancer_ips.take_due();
-        if !due.is_empty()
-            && let Err(e) =
-                load_balancer_ips::announce(&self.host, self.service_range.node_ip, &due).await
-        {
-            tracing::warn!(
-                error = error_chain(&e),
-                "the addresses of load balancers cannot be announced"
-            );
+        if !due.is_empty() && self.node_link.is_none() {
+            match load_balancer_ips::find_link(&self.host, self.service_range.node_ip).await {
+                Ok(link) => self.node_link = link,
+                Err(e) => tracing::warn!(
+                    error = error_chain(&e),
+                    "the addresses of load balancers cannot be announced"
+                ),
+            }
+        }
+        if let Some(link) = &self.node_link {
+            load_balancer_ips::announce(&self.host, link, &due);
         }
     }
 }

@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_host::{HostNetwork, LinkError};
+use kontiki_host::{HostNetwork, Link, LinkError};
 use tokio::time::Instant;
 
 use crate::service_interface::link_with_address;
@@ -73,18 +73,13 @@ impl LoadBalancerIps {
     }
 }
 
-/// Sends gratuitous ARP or a neighbour advertisement for these addresses on the link with the
-/// node's own address.
-pub(crate) async fn announce(
+/// The link with the node's own address, on which addresses are announced.
+pub(crate) async fn find_link(
     host: &HostNetwork,
     node_ip: IpAddr,
-    ips: &[IpAddr],
-) -> Result<(), LinkError> {
+) -> Result<Option<Link>, LinkError> {
     let Some(name) = &link_with_address(&host.links.addresses().await?, node_ip) else {
-        return Ok(());
-    };
-    let Some(link) = host.links.link(name).await? else {
-        return Ok(());
+        return Ok(None);
     };
     if node_ip.is_ipv4()
         && host
@@ -96,10 +91,14 @@ pub(crate) async fn announce(
             "net.ipv4.conf.all.arp_ignore has to be 0, or neighbours will not find the addresses of load balancers"
         );
     }
+    host.links.link(name).await
+}
+
+/// Sends gratuitous ARP or a neighbour advertisement for these addresses.
+pub(crate) fn announce(host: &HostNetwork, link: &Link, ips: &[IpAddr]) {
     for ip in ips {
-        if let Err(e) = host.neighbours.announce(&link, *ip) {
-            tracing::warn!(%ip, link = name, error = %e, "the address of a load balancer cannot be announced");
+        if let Err(e) = host.neighbours.announce(link, *ip) {
+            tracing::warn!(%ip, link = link.name, error = %e, "the address of a load balancer cannot be announced");
         }
     }
-    Ok(())
 }

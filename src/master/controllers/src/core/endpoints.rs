@@ -8,6 +8,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::model;
 use kontiki_api::well_known::HEADLESS_SERVICE_LABEL;
 use kontiki_json::Value;
+use kontiki_model::core_v1;
 use kontiki_reconcile::{Action, CallError, Informer, NO_SUBRESOURCE, Reconciler};
 
 use crate::cached_client::CachedClient;
@@ -60,8 +61,27 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     context.run(&queue, WORKERS, controller);
 }
 
-/// The subsets for a Service with these pods, and whether addresses were left out.
-pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
+/// The subsets for a Service with these pods, and whether addresses were left out. They share the
+/// addresses that stay with the `current` ones, as most do.
+pub fn subsets(service: &Service, pods: &[Arc<Pod>], current: &[Value]) -> (Vec<Value>, bool) {
+    let current = current.iter().map(core_v1::EndpointSubset::of);
+    let current = current.flat_map(|s| {
+        s.addresses()
+            .items()
+            .iter()
+            .chain(s.not_ready_addresses().items())
+    });
+    let by_ip: foldhash::HashMap<&str, &Value> = current
+        .map(|a| (core_v1::EndpointAddress::of(a).ip().get(), a))
+        .collect();
+    let address = |endpoint: &Endpoint| {
+        let known = endpoint
+            .addresses
+            .first()
+            .and_then(|ip| by_ip.get(ip.as_str()));
+        let known = known.filter(|known| is_address_of(known, endpoint));
+        known.map_or_else(|| address(endpoint), |known| (*known).clone())
+    };
     let (mut subsets, mut capacity, mut truncated) = (Vec::new(), ADDRESSES_MAX, false);
     for (ports, mut endpoints) in group_endpoints_by_ports(service, pods) {
         // Ready addresses come first, so that truncation drops unready addresses first.
@@ -76,13 +96,36 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
         let [ready, not_ready] =
             [ready, not_ready].map(|list| Vec::from_iter(list.iter().map(|(e, _)| address(e))));
         let ports = Vec::from_iter(ports.iter().map(port));
-        let non_empty = |list| Some(list).filter(|l: &&Vec<Value>| !l.is_empty());
-        subsets.push(model!(core_v1::EndpointSubset, {
-            "addresses"?: non_empty(&ready), "notReadyAddresses"?: non_empty(&not_ready),
-            "ports"?: non_empty(&ports),
-        }));
+        let ports = Some(ports).filter(|ports| !ports.is_empty());
+        let mut subset = model!(core_v1::EndpointSubset, {"ports"?: ports});
+        if !ready.is_empty() {
+            core_v1::EndpointSubset::of_mut(&mut subset)
+                .addresses()
+                .set_json(ready);
+        }
+        if !not_ready.is_empty() {
+            core_v1::EndpointSubset::of_mut(&mut subset)
+                .not_ready_addresses()
+                .set_json(not_ready);
+        }
+        subsets.push(subset);
     }
     (subsets, truncated)
+}
+
+/// Whether an address with the endpoint's IP has its other fields too.
+fn is_address_of(address: &Value, endpoint: &Endpoint) -> bool {
+    let address = core_v1::EndpointAddress::of(address);
+    let pod = address.target_ref();
+    let pod = [
+        pod.kind().get(),
+        pod.namespace().get(),
+        pod.name().get(),
+        pod.uid().get(),
+    ];
+    (endpoint.target_ref.as_ref()).is_some_and(|t| pod == [&t.kind, &t.namespace, &t.name, &t.uid])
+        && address.hostname().opt() == endpoint.hostname.as_deref()
+        && address.node_name().opt() == endpoint.node_name.as_deref()
 }
 
 fn address(endpoint: &Endpoint) -> Value {
@@ -134,7 +177,8 @@ impl Reconciler<ControllerKey> for EndpointsController {
             .select(key, &mut pods, |p| selects(&service, p));
         pods.retain(|p| should_pod_be_in_endpoints(p));
         self.silent_nodes.mark_not_ready(&mut pods);
-        let (subsets, truncated) = subsets(&service, &pods);
+        let present = current.as_ref().map_or_default(|e| &e.subsets[..]);
+        let (subsets, truncated) = subsets(&service, &pods, present);
         let mut labels = service.metadata.labels.clone();
         labels.insert(MANAGED_BY.into(), MANAGER.into());
         labels.remove(HEADLESS_SERVICE_LABEL);
@@ -163,13 +207,15 @@ impl Reconciler<ControllerKey> for EndpointsController {
                     return Ok(Action::AwaitChange);
                 }
                 let label_patch = replace_map_patch(m.labels.keys(), model!(Map<str>, labels));
-                let patch = model!(core_v1::Endpoints, {
+                let mut patch = model!(core_v1::Endpoints, {
                     "metadata": {
                         "labels": label_patch,
                         "annotations": {OVER_CAPACITY: over_capacity},
                     },
-                    "subsets": subsets,
                 });
+                core_v1::Endpoints::of_mut(&mut patch)
+                    .subsets()
+                    .set_json(subsets);
                 self.endpoints
                     .patch_subresource(&e, NO_SUBRESOURCE, patch)
                     .await
@@ -206,8 +252,15 @@ mod tests {
     fn addresses_are_divided_by_readiness_and_limited() {
         let v = json!({"metadata": {"name": "svc"}, "spec": {"ports": [{"port": 80, "protocol": "TCP"}]}});
         let service: Service = kontiki_json::from_value(v).expect("a service");
-        let (got, truncated) = subsets(&service, &[pod(1, true), pod(2, false)]);
+        let (got, truncated) = subsets(&service, &[pod(1, true), pod(2, false)], &[]);
         assert!(!truncated);
+        let mut successor = (*pod(1, true)).clone();
+        successor.metadata.uid = "other".into();
+        let pods = [Arc::new(successor), pod(2, true)];
+        assert_eq!(
+            subsets(&service, &pods, &got),
+            subsets(&service, &pods, &[])
+        );
         assert_eq!(
             (
                 &got[0]["addresses"][0]["ip"],
@@ -217,7 +270,7 @@ mod tests {
         );
         assert_eq!(got[0]["ports"], json!([{"port": 80, "protocol": "TCP"}]));
         let many: Vec<_> = (0..1200).map(|n| pod(n, n >= 300)).collect();
-        let (got, truncated) = subsets(&service, &many);
+        let (got, truncated) = subsets(&service, &many, &got);
         let count = |f: &str| got[0][f].as_array().map_or(0, Vec::len);
         assert_eq!(
             (truncated, count("addresses"), count("notReadyAddresses")),

@@ -28,13 +28,17 @@ impl GatewayPlan {
                 lent_defaults.extend(route.map(|r| (name.namespace.clone(), r)));
             }
         }
-        let mut known_ports: BTreeSet<u16> =
-            self.config.listeners.keys().map(|p| p.number).collect();
-        known_ports.extend([self.options.http_port, self.options.https_port]);
         for hostname in hostnames {
             let (hosts, problems) = self.virtual_hosts(hostname, &lent_defaults);
-            self.remove_virtual_hosts(hostname, &known_ports);
-            (self.touched.config.hosts).extend(hosts.iter().map(|(key, _)| key.clone()));
+            for key in self.host_keys.remove(hostname).into_iter().flatten() {
+                self.config.hosts.remove(&key);
+                self.touched.config.hosts.insert(key);
+            }
+            let keys = Vec::from_iter(hosts.iter().map(|(key, _)| key.clone()));
+            self.touched.config.hosts.extend(keys.iter().cloned());
+            if !keys.is_empty() {
+                self.host_keys.insert(hostname.clone(), keys);
+            }
             self.config.hosts.extend(hosts);
             if self
                 .ingresses_by_host
@@ -52,22 +56,6 @@ impl GatewayPlan {
                 self.host_problems.insert(hostname.clone(), problems);
             }
         }
-    }
-
-    fn remove_virtual_hosts(&mut self, hostname: &str, ports: &BTreeSet<u16>) {
-        let key = |port, hostname: String| HostKey { port, hostname };
-        // The names of a hostname's shared routes begin with `/HOSTNAME/`, and `0` follows `/`.
-        let [first, end] = ['/', '0'].map(|c| key(SHARED_ROUTES_PORT, format!("/{hostname}{c}")));
-        let mut keys: Vec<HostKey> = self
-            .config
-            .hosts
-            .range(first..end)
-            .map(|(k, _)| k.clone())
-            .collect();
-        keys.extend(ports.iter().map(|port| key(*port, hostname.to_owned())));
-        keys.extend(hostname.is_empty().then(HostKey::of_default_certificate));
-        keys.retain(|key| self.config.hosts.remove(key).is_some());
-        self.touched.config.hosts.extend(keys);
     }
 
     /// The entries that Ingresses have for a hostname, oldest first.
