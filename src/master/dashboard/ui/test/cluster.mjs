@@ -191,7 +191,7 @@ await runAll({
   async "a worker joins with the command, and is seen to arrive"() {
     // The lab's worker becomes an empty machine, and needs the lab's options again.
     const inWorker = "lab exec worker-1 --";
-    const [options] = (await kontiki(`${inWorker} ps -ww -e -o args`)).match(/--node-name .*--kubelet-image-gc\S+ \d+/);
+    const [options] = (await kontiki(`${inWorker} ps -ww -e -o args`)).match(/--node-name .*--kubelet-cgroup-root \S+/);
     // Otherwise the lab joins it again, if it has left before the next start of its process.
     await kontiki(`${inWorker} touch /run/hold`);
     await kontiki(`${inWorker} kontiki leave --yes`);
