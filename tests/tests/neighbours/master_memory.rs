@@ -62,7 +62,7 @@ fn a_master_with_little_memory_survives_what_it_accepts() -> Result<()> {
     let annotations = json!({"a": &text[..200_000]});
     let held = |n| json!({"metadata": {"name": format!("a{n}"), "labels": {"a": ""}, "annotations": annotations.clone()}});
     let (stored, refusal) = create(&master, ACCOUNTS, (0..2000).map(held))?;
-    let is_explained = refusal.contains("their quota is 96 MiB");
+    let is_explained = refusal.contains("may take 96 MiB");
     ensure!(stored > 100 && is_explained, "{stored}: {refusal}");
     let status = master.kontiki_failing(&["status", "--server-only"])?;
     ensure!(status.contains("add memory"), "{status}");
