@@ -9,10 +9,10 @@ mod active_pods;
 mod controller_ref_manager;
 mod hash;
 mod int_or_percent;
+mod own_writes;
 mod pod_control;
 mod pod_index;
 // Limits how often a workload with many pods is reconciled.
-mod own_writes;
 mod reconcile_throttle;
 mod revision_history;
 mod selector_index;
