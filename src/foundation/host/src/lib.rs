@@ -12,6 +12,7 @@
 
 pub mod cgroups;
 mod checksum;
+pub mod clock;
 pub mod command;
 pub mod conntrack;
 mod disk_usage;
@@ -20,8 +21,6 @@ pub mod exec;
 pub mod filesystem;
 pub mod gateway_source;
 pub mod links;
-#[cfg(test)]
-mod loop_disk;
 pub mod malloc;
 pub mod mounts;
 pub mod namespaces;

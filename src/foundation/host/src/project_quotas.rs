@@ -210,8 +210,8 @@ mod tests {
     use std::process::Command;
 
     use super::*;
-    use crate::loop_disk::LoopDisk;
     use crate::reflink::reflink_tree;
+    use crate::testing::loop_disk::LoopDisk;
 
     /// Writes this number of bytes as a user without the capability SYS_RESOURCE, which ext4
     /// exempts from quotas.

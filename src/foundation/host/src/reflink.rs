@@ -211,7 +211,7 @@ mod tests {
     use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt, chown, symlink};
 
     use super::*;
-    use crate::loop_disk::LoopDisk;
+    use crate::testing::loop_disk::LoopDisk;
 
     /// A source with one file, and a target.
     fn directories(disk: &LoopDisk) -> (PathBuf, PathBuf) {

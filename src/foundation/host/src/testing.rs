@@ -2,6 +2,8 @@
 //! and `nft` commands in them, which needs root. Also reads the CPU time of processes.
 
 mod bridged_host;
+#[cfg(test)]
+pub(crate) mod loop_disk;
 
 use std::fs::File;
 use std::io::Write;
