@@ -138,6 +138,9 @@ pub enum LinkError {
         #[source]
         source: std::io::Error,
     },
+    /// A table of the kernel changed during each attempt to read it.
+    #[error("cannot list {0}: they change too often")]
+    Interrupted(&'static str),
     /// The kernel refused a request.
     #[error("cannot {action} {what}")]
     Kernel {

@@ -2,23 +2,26 @@
 //! rules.
 
 use std::net::IpAddr;
+use std::num::NonZeroI32;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures::{TryStream, TryStreamExt};
+use futures::{StreamExt, TryStreamExt};
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
-use rtnetlink::packet_route::AddressFamily;
+use rtnetlink::packet_core::{
+    ErrorMessage, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
+};
 use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{
     BondMode, BondXmitHashPolicy, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::route::RouteMessage;
 use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::{
-    Error, Handle, IpVersion, LinkBond, LinkBridge, LinkBridgePort, LinkUnspec, LinkVlan,
-    RuleAddRequest,
+    Error, Handle, LinkBond, LinkBridge, LinkBridgePort, LinkUnspec, LinkVlan, RuleAddRequest,
 };
 
 use super::{KernelRoute, Link, LinkError, Links, Mac, RoutingRule};
@@ -39,6 +42,8 @@ const EADDRNOTAVAIL: i32 = 99;
 /// The delay before a dump is retried while another one is in progress. A dump takes less than
 /// that.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(1);
+/// How often a dump is repeated because its table changed while it was read.
+const INTERRUPTED_DUMPS_MAX: u32 = 32;
 /// How often a bond checks its members.
 const CARRIER_CHECK_INTERVAL_MS: u32 = 100;
 
@@ -56,8 +61,10 @@ impl NetlinkLinks {
     /// # Errors
     /// The socket cannot be opened.
     pub fn open(tasks: &Tasks) -> Result<NetlinkLinks, LinkError> {
-        let (connection, handle, _messages) =
+        let (mut connection, handle, _messages) =
             rtnetlink::new_connection().map_err(LinkError::Socket)?;
+        // The end of a dump can be the only message that reports an interruption or an error.
+        connection.set_forward_done(true);
         let task_handle = handle.clone();
         tasks.spawn_until_cancelled("rtnetlink", async move {
             // The connection ends with its last handle, which would count as a failure of the task.
@@ -94,29 +101,64 @@ impl NetlinkLinks {
         Ok(link.header.index)
     }
 
-    /// Returns all items of a dump request. The kernel allows one dump per socket and refuses
-    /// others with `EBUSY` until the first was read to its end, even if its caller was cancelled.
-    /// The request is then retried.
-    async fn dump<S>(
+    /// Returns all items of a dump request. It is repeated in two cases:
+    /// - The kernel allows one dump per socket and refuses others with `EBUSY` until the first was
+    ///   read to its end, even if its caller was cancelled.
+    /// - If the table changes between two parts of a dump, unchanged items can be missing.
+    async fn dump<T>(
         &self,
-        what: &str,
-        request: impl Fn(&Handle) -> S + Send + Sync,
-    ) -> Result<Vec<S::Ok>, LinkError>
-    where
-        S: TryStream<Error = Error> + Send,
-        S::Ok: Send,
-    {
-        loop {
-            match request(&self.handle).try_collect().await {
-                Err(e) if errno(&e) == Some(EBUSY) => tokio::time::sleep(BUSY_RETRY_DELAY).await,
-                other => return other.map_err(kernel_error("list", what)),
+        what: &'static str,
+        request: RouteNetlinkMessage,
+        item: fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Vec<T>, LinkError> {
+        let mut interruptions = 0;
+        while interruptions < INTERRUPTED_DUMPS_MAX {
+            match self.dump_once(request.clone(), item).await {
+                Ok(Some(items)) => return Ok(items),
+                Ok(None) => interruptions += 1,
+                Err(e) if errno(&e) == Some(EBUSY) => {}
+                Err(e) => return Err(kernel_error("list", what)(e)),
+            }
+            tokio::time::sleep(BUSY_RETRY_DELAY * (1 + interruptions)).await;
+        }
+        Err(LinkError::Interrupted(what))
+    }
+
+    /// `None` if the dump was interrupted. The requests of `rtnetlink` drop that flag.
+    async fn dump_once<T>(
+        &self,
+        request: RouteNetlinkMessage,
+        item: fn(RouteNetlinkMessage) -> Option<T>,
+    ) -> Result<Option<Vec<T>>, Error> {
+        let mut request = NetlinkMessage::from(request);
+        request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+        let mut replies = self.handle.clone().request(request)?;
+        let mut items = Vec::new();
+        let mut is_interrupted = false;
+        while let Some(reply) = replies.next().await {
+            is_interrupted |= reply.header.flags & NLM_F_DUMP_INTR != 0;
+            match reply.payload {
+                NetlinkPayload::InnerMessage(message) => items.extend(item(message)),
+                NetlinkPayload::Error(error) => return Err(Error::NetlinkError(error)),
+                NetlinkPayload::Done(done) if done.code < 0 => {
+                    let mut error = ErrorMessage::default();
+                    error.code = NonZeroI32::new(done.code);
+                    return Err(Error::NetlinkError(error));
+                }
+                NetlinkPayload::Done(_) => return Ok((!is_interrupted).then_some(items)),
+                _ => return Err(Error::UnexpectedMessage(reply)),
             }
         }
+        Err(Error::RequestFailed)
     }
 
     async fn link_names(&self) -> Result<Vec<(u32, String)>, LinkError> {
-        let all: Vec<LinkMessage> = self.dump("links", |h| h.link().get().execute()).await?;
-        Ok(all.iter().map(|m| (m.header.index, name_of(m))).collect())
+        let request = RouteNetlinkMessage::GetLink(LinkMessage::default());
+        self.dump("links", request, |reply| match reply {
+            RouteNetlinkMessage::NewLink(m) => Some((m.header.index, name_of(&m))),
+            _ => None,
+        })
+        .await
     }
 
     async fn route_message(&self, route: &KernelRoute) -> Result<RouteMessage, LinkError> {
@@ -338,9 +380,12 @@ impl Links for NetlinkLinks {
 
     async fn addresses(&self) -> Result<Vec<(String, IpNet)>, LinkError> {
         let names = self.link_names().await?;
-        let all = self
-            .dump("addresses", |h| h.address().get().execute())
-            .await?;
+        let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
+        let all = self.dump("addresses", request, |reply| match reply {
+            RouteNetlinkMessage::NewAddress(address) => Some(address),
+            _ => None,
+        });
+        let all = all.await?;
         let address_of = |m: &AddressMessage| {
             let (_, name) = names.iter().find(|(i, _)| *i == m.header.index)?;
             Some((name.clone(), addresses::from_message(m)?))
@@ -392,9 +437,12 @@ impl Links for NetlinkLinks {
         let names = self.link_names().await?;
         let mut filter = RouteMessage::default();
         filter.header.address_family = address_family(family);
-        let all: Vec<RouteMessage> = self
-            .dump("routes", |h| h.route().get(filter.clone()).execute())
-            .await?;
+        let request = RouteNetlinkMessage::GetRoute(filter);
+        let all = self.dump("routes", request, |reply| match reply {
+            RouteNetlinkMessage::NewRoute(route) => Some(route),
+            _ => None,
+        });
+        let all = all.await?;
         Ok(all
             .iter()
             // A kernel without support for the family responds with the routes of all other
@@ -418,13 +466,14 @@ impl Links for NetlinkLinks {
     }
 
     async fn rules(&self, family: IpFamily) -> Result<Vec<RoutingRule>, LinkError> {
-        let version = match family {
-            IpFamily::V4 => IpVersion::V4,
-            IpFamily::V6 => IpVersion::V6,
-        };
-        let all: Vec<RuleMessage> = self
-            .dump("routing rules", |h| h.rule().get(version.clone()).execute())
-            .await?;
+        let mut filter = RuleMessage::default();
+        filter.header.family = address_family(family);
+        let request = RouteNetlinkMessage::GetRule(filter);
+        let all = self.dump("routing rules", request, |reply| match reply {
+            RouteNetlinkMessage::NewRule(rule) => Some(rule),
+            _ => None,
+        });
+        let all = all.await?;
         Ok(all.iter().filter_map(routes::rule_from_message).collect())
     }
 
@@ -472,5 +521,36 @@ mod tests {
         assert_eq!(tasks.failure(), None);
         addresses.expect("the addresses of this machine");
         tasks.stop().await;
+    }
+
+    #[test]
+    #[ignore = "needs root"]
+    fn an_address_is_listed_while_others_are_removed() {
+        const REMOVED: usize = 300;
+        let namespace = crate::testing::NetworkNamespace::new("dump");
+        let address = |n: u16| IpNet::from(IpAddr::from([10, 0, (n >> 8) as u8, n as u8]));
+        // The dump has many parts, and each removal shifts the addresses behind it.
+        let all: Vec<IpNet> = (1..=3000).map(address).collect();
+        let (removed, kept) = all.split_at(REMOVED);
+        let test = async {
+            let tasks = Tasks::default();
+            let links = NetlinkLinks::open(&tasks).expect("a netlink socket");
+            for address in &all {
+                links.ensure_address("lo", *address).await.expect("added");
+            }
+            for removed in removed.chunks(10) {
+                let remove = async {
+                    for address in removed {
+                        links.remove_address("lo", *address).await.expect("removed");
+                    }
+                };
+                let (listed, ()) = tokio::join!(links.addresses(), remove);
+                let listed = listed.expect("the addresses").into_iter();
+                let listed: std::collections::HashSet<_> = listed.map(|(_, a)| a).collect();
+                assert_eq!(kept.iter().find(|a| !listed.contains(a)), None);
+            }
+            tasks.stop().await;
+        };
+        namespace.block_on(|| test);
     }
 }

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use ipvs_rs::generic::{self, nested, string};
 use kontiki_base::{HasIpFamily, IpFamily};
-use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{
     InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage,
 };
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::{
@@ -117,12 +117,14 @@ impl NetlinkLinks {
         let Some(link) = self.link(link).await? else {
             return Ok(Vec::new());
         };
-        let all: Vec<NeighbourMessage> = self
-            .dump("neighbours", |h| {
-                let request = h.neighbours().get();
-                request.set_address_family(family).execute()
-            })
-            .await?;
+        let mut filter = NeighbourMessage::default();
+        filter.header.family = family;
+        let request = RouteNetlinkMessage::GetNeighbour(filter);
+        let all = self.dump("neighbours", request, |reply| match reply {
+            RouteNetlinkMessage::NewNeighbour(entry) => Some(entry),
+            _ => None,
+        });
+        let all = all.await?;
         let permanent = all.iter().filter(|m| {
             m.header.ifindex == link.index && m.header.state == NeighbourState::Permanent
         });
