@@ -50,13 +50,13 @@ output "endpoint" {
   value       = "${local.api}:6443"
 
   precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
+    condition     = length(module.fixed.refusals) == 0
+    error_message = join("\n\n", module.fixed.refusals)
   }
 
   precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
+    condition     = alltrue([for range in local.firewall_ranges : can(cidrnetmask(range))])
+    error_message = "The firewall takes IPv4 ranges, such as 198.51.100.7/32, and not ${join(", ", distinct([for range in local.firewall_ranges : range if !can(cidrnetmask(range))]))}."
   }
 }
 

@@ -4,6 +4,11 @@ variable "name" {
   description = "The name of the cluster, and the prefix of its resources"
   type        = string
   default     = "kontiki"
+
+  validation {
+    condition     = can(regex(local.name_rule.pattern, var.name))
+    error_message = "The name needs ${local.name_rule.text}."
+  }
 }
 
 variable "secrets" {
@@ -33,6 +38,11 @@ variable "workers" {
   description = "The number of workers; without any, the masters run pods"
   type        = number
   default     = 2
+
+  validation {
+    condition     = var.workers >= 0 && floor(var.workers) == var.workers
+    error_message = "The number of workers is a whole number, 0 or more."
+  }
 }
 
 variable "config" {

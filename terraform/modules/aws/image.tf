@@ -59,7 +59,7 @@ resource "aws_iam_role_policy" "import" {
     Version = "2012-10-17"
     Statement = [
       { Effect = "Allow", Action = ["s3:GetBucketLocation", "s3:GetObject", "s3:ListBucket"], Resource = [aws_s3_bucket.release[0].arn, "${aws_s3_bucket.release[0].arn}/*"] },
-      { Effect = "Allow", Action = ["ec2:ModifySnapshotAttribute", "ec2:CopySnapshot", "ec2:Describe*"], Resource = "*" },
+      { Effect = "Allow", Action = ["ec2:ModifySnapshotAttribute", "ec2:CopySnapshot", "ec2:RegisterImage", "ec2:Describe*"], Resource = "*" },
     ]
   })
 }

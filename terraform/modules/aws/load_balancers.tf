@@ -25,7 +25,7 @@ resource "aws_security_group" "balancer" {
 }
 
 resource "aws_vpc_security_group_ingress_rule" "listener" {
-  for_each          = merge([for name, listener in local.listeners : { for range in listener.clients : "${name} ${range}" => merge(listener, { range = range }) }]...)
+  for_each          = merge([for name, listener in local.listeners : { for range in distinct(listener.clients) : "${name} ${range}" => merge(listener, { range = range }) }]...)
   security_group_id = aws_security_group.balancer[each.value.balancer].id
   cidr_ipv4         = each.value.range
   ip_protocol       = "tcp"
@@ -58,6 +58,13 @@ resource "aws_lb" "cluster" {
   security_groups                  = [aws_security_group.balancer[each.key].id]
   enable_cross_zone_load_balancing = true
   depends_on                       = [aws_route_table_association.public]
+
+  lifecycle {
+    precondition {
+      condition     = length(local.public_subnets) > 0 || length(distinct(local.subnets[*].zone)) == length(local.subnets)
+      error_message = "A load balancer takes one subnet of each zone, and `existing_network.machines` has several of one."
+    }
+  }
 }
 
 resource "aws_lb_target_group" "cluster" {

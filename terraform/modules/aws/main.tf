@@ -1,7 +1,7 @@
 # A cluster on AWS: masters across zones, workers as an auto scaling group.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     aws = {
       source  = "hashicorp/aws"
@@ -11,6 +11,13 @@ terraform {
 }
 
 locals {
+  # Names of load balancers have up to 32 characters, and those of buckets no capitals.
+  name_length_max = local.has_ingress ? 24 : 28
+  name_letters    = var.release == null ? "a-zA-Z" : "a-z"
+  name_rule = {
+    pattern = "^[${local.name_letters}0-9][${local.name_letters}0-9-]{0,${local.name_length_max - 1}}$"
+    text    = "up to ${local.name_length_max} letters (${local.name_letters}), digits and hyphens, and no hyphen first"
+  }
   # AWS reserves the first addresses of each subnet.
   addresses = [for i in range(var.masters) : var.master_addresses == null ? cidrhost(element(local.subnets, i).range, 10 + i) : var.master_addresses[i]]
   api       = aws_lb.cluster["api"].dns_name
@@ -19,7 +26,7 @@ locals {
   master       = var.workers == 0 ? "master-worker" : "master"
   admins       = var.admin_clients == null ? var.api_clients : var.admin_clients
   region       = regex("^[a-z-]+[0-9]+", local.subnets[0].zone)
-  backups      = { destination = "s3://${var.backup_bucket}/${var.name}", s3Region = local.region }
+  backups      = { destination = "s3://${var.backup_bucket}/${var.name}", s3Region = coalesce(var.backup_region, local.region) }
   architecture = { amd64 = "x86_64", arm64 = "arm64" }[var.architecture]
   default_type = { amd64 = "t3.medium", arm64 = "t4g.medium" }[var.architecture]
   types        = { master = coalesce(var.master_type, local.default_type), worker = coalesce(var.worker_type, local.default_type) }
@@ -41,6 +48,13 @@ data "aws_ec2_instance_type" "machines" {
       error_message = "${each.value} runs on Xen, where a machine does not find its config. Set `${each.key}_type` to a Nitro type, such as ${local.default_type}."
     }
   }
+}
+
+module "backup_bucket" {
+  source = "./bucket"
+  count  = var.backup_bucket == "" ? 0 : 1
+  name   = var.backup_bucket
+  region = try(var.config.backups.s3Region, local.backups.s3Region)
 }
 
 module "volumes" {
@@ -103,6 +117,11 @@ resource "aws_instance" "master" {
   # Each of these would replace or stop all masters at once.
   lifecycle {
     ignore_changes = [ami, user_data, instance_type, subnet_id, private_ip, root_block_device[0].encrypted, root_block_device[0].kms_key_id]
+
+    precondition {
+      condition     = module.master[count.index].bytes <= 16384
+      error_message = "The machine config has ${module.master[count.index].bytes} bytes, and EC2 takes 16384. Shorten `config`, and apply large Addons with kubectl."
+    }
   }
 }
 
@@ -150,6 +169,8 @@ resource "aws_autoscaling_group" "workers" {
   max_size            = max(var.workers, var.workers_max)
   vpc_zone_identifier = local.subnets[*].id
   target_group_arns   = [for name in keys(local.ingress_ports) : aws_lb_target_group.cluster[name].arn]
+  # It would delete workers to even out the zones.
+  suspended_processes = ["AZRebalance"]
   # A worker could take the address of a master.
   depends_on = [aws_instance.master, aws_route_table_association.machines]
 
@@ -163,6 +184,8 @@ resource "aws_autoscaling_group" "workers" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { masters = aws_instance.master[*].id }
   values = {
     name             = var.name
     network          = var.network

@@ -8,7 +8,8 @@ locals {
     [for subnet in aws_subnet.machines : { id = subnet.id, range = subnet.cidr_block, zone = subnet.availability_zone }],
     [for subnet in data.aws_subnet.existing : { id = subnet.id, range = subnet.cidr_block, zone = subnet.availability_zone }],
   )
-  public_subnets = local.is_new ? aws_subnet.public[*].id : var.existing_network.public
+  public_subnets  = local.is_new ? aws_subnet.public[*].id : var.existing_network.public
+  firewall_ranges = concat(var.api_clients, local.admins, var.ingress_clients, var.node_port_clients)
   groups = {
     masters  = aws_security_group.masters.id
     machines = aws_security_group.machines.id

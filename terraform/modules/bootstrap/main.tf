@@ -2,7 +2,7 @@
 # terraform's state.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
 }
 
 variable "endpoint" {

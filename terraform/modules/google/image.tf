@@ -11,11 +11,13 @@ module "release" {
 locals {
   uploads = var.release == null ? 0 : 1
   image   = var.release == null ? module.release.path : one(google_compute_image.release[*].self_link)
+  # The name of a bucket has up to 63 characters, and not "google". The id of a project may start with a domain and a colon.
+  bucket_prefix = substr(replace(replace("${local.project}-${var.name}", "/^.*:/", ""), "google", "gce"), 0, 57)
 }
 
 resource "google_storage_bucket" "release" {
   count                       = local.uploads
-  name                        = "${google_service_account.machines["masters"].project}-${var.name}-image"
+  name                        = "${local.bucket_prefix}-image"
   location                    = var.region
   uniform_bucket_level_access = true
   force_destroy               = true

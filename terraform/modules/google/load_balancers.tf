@@ -43,7 +43,7 @@ resource "google_compute_instance_group" "masters" {
 
 # Only the load balancer sees the addresses of clients.
 resource "google_compute_security_policy" "cluster" {
-  for_each = local.clients
+  for_each = { for name, ranges in local.clients : name => ranges if var.cloud_armor }
   name     = "${var.name}-${each.key}"
 
   # A rule takes ten ranges.
@@ -76,6 +76,11 @@ resource "google_compute_security_policy" "cluster" {
       }
     }
   }
+
+  # Google refuses to delete a policy that is in use, and this makes terraform update the backend service first.
+  lifecycle {
+    create_before_destroy = true
+  }
 }
 
 resource "google_compute_backend_service" "cluster" {
@@ -87,7 +92,7 @@ resource "google_compute_backend_service" "cluster" {
   # Watches and WebSockets can be idle for minutes.
   timeout_sec     = 3600
   health_checks   = [google_compute_health_check.cluster[each.key].id]
-  security_policy = google_compute_security_policy.cluster[each.value.balancer].id
+  security_policy = var.cloud_armor ? google_compute_security_policy.cluster[each.value.balancer].id : null
 
   dynamic "backend" {
     for_each = each.key == "api" || var.workers == 0 ? google_compute_instance_group.masters[*].id : [google_compute_region_instance_group_manager.workers.instance_group]

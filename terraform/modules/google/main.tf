@@ -1,7 +1,7 @@
 # A cluster on Google Cloud: masters across zones, workers as a managed instance group.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     google = {
       source  = "hashicorp/google"
@@ -11,6 +11,11 @@ terraform {
 }
 
 locals {
+  # The id of a service account has up to 30 characters.
+  name_rule = {
+    pattern = "^[a-z]([a-z0-9-]{0,20}[a-z0-9])?$"
+    text    = "up to 22 lowercase letters, digits and hyphens, a letter first, and no hyphen last"
+  }
   addresses = google_compute_address.master[*].address
   api       = google_compute_global_address.cluster["api"].address
   # Machines connect to the masters directly. The load balancer admits only `api_clients`, and is listed for the API's certificate.
@@ -70,8 +75,9 @@ resource "google_filestore_instance" "volumes" {
   }
 
   networks {
-    network = basename(local.network)
-    modes   = ["MODE_IPV4"]
+    network      = local.is_shared ? regex("projects/.*", local.network) : basename(local.network)
+    connect_mode = local.is_shared ? "PRIVATE_SERVICE_ACCESS" : "DIRECT_PEERING"
+    modes        = ["MODE_IPV4"]
   }
 }
 
@@ -114,6 +120,11 @@ resource "google_compute_instance" "master" {
   # Each of these would replace or stop all masters at once.
   lifecycle {
     ignore_changes = [boot_disk[0].initialize_params, boot_disk[0].kms_key_self_link, metadata, machine_type, zone]
+
+    precondition {
+      condition     = module.master[count.index].bytes <= 262144
+      error_message = "The machine config has ${module.master[count.index].bytes} bytes, and Compute Engine takes 262144. Shorten `config`, and apply large Addons with kubectl."
+    }
   }
 }
 
@@ -166,7 +177,7 @@ resource "google_compute_region_instance_group_manager" "workers" {
   base_instance_name        = "${var.name}-worker"
   region                    = var.region
   distribution_policy_zones = var.zones
-  target_size               = var.workers
+  target_size               = var.autoscaled ? null : var.workers
 
   dynamic "named_port" {
     for_each = local.listeners
@@ -195,6 +206,8 @@ resource "google_compute_region_instance_group_manager" "workers" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { masters = google_compute_instance.master[*].id, file_servers = google_filestore_instance.volumes[*].id }
   values = {
     name                = var.name
     network             = var.network
@@ -227,4 +240,9 @@ output "master_addresses" {
 output "worker_group" {
   description = "The name of the instance group, which lists the workers and their addresses"
   value       = google_compute_region_instance_group_manager.workers.name
+
+  precondition {
+    condition     = !(var.autoscaled && module.fixed.is_new)
+    error_message = "The group would start without workers. Set `autoscaled` once the cluster exists."
+  }
 }

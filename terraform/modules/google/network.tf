@@ -6,17 +6,20 @@ locals {
   subnetwork = local.is_new ? google_compute_subnetwork.cluster[0].id : var.existing_subnetwork
   # The rules of a shared VPC belong to its host project.
   network_project = local.is_new ? null : data.google_compute_subnetwork.existing[0].project
+  is_shared       = local.is_new ? false : local.network_project != local.project
   # The load balancers and their health checks connect from these ranges, independent of the client.
   proxies = ["130.211.0.0/22", "35.191.0.0/16"]
   # Identity-Aware Proxy, which checks the roles of those who run `gcloud compute start-iap-tunnel`.
   tunnels = "35.235.240.0/20"
+  # A rule cannot mix address families.
+  firewall_ranges = concat([local.tunnels], var.admin_clients == null ? var.api_clients : var.admin_clients)
 }
 
 module "ports" {
   source = "../ports"
   clients = {
     api        = local.proxies
-    admins     = concat([local.tunnels], var.admin_clients == null ? var.api_clients : var.admin_clients)
+    admins     = local.firewall_ranges
     ingress    = local.has_ingress ? local.proxies : []
     node_ports = var.node_port_clients
   }

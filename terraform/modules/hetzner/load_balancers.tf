@@ -3,6 +3,8 @@
 locals {
   # With fixed private addresses, as the next free one could be that of a machine.
   balancers = merge({ api = cidrhost(var.network, 3) }, var.ingress ? { ingress = cidrhost(var.network, 4) } : {})
+  # The types take 25, 75 and 150 targets.
+  ingress_type = var.workers <= 25 ? "lb11" : var.workers <= 75 ? "lb21" : "lb31"
   listeners = merge(
     { api = { balancer = "api", port = 6443 } },
     { for name, port in { http = 80, https = 443 } : name => { balancer = "ingress", port = port } if var.ingress },
@@ -12,7 +14,7 @@ locals {
 resource "hcloud_load_balancer" "cluster" {
   for_each           = local.balancers
   name               = "${var.name}-${each.key}"
-  load_balancer_type = "lb11"
+  load_balancer_type = each.key == "api" ? "lb11" : local.ingress_type
   network_zone       = var.network_zone
 }
 

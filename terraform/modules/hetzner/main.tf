@@ -1,7 +1,7 @@
 # A cluster on Hetzner Cloud: masters and workers across locations.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     hcloud = {
       source  = "hetznercloud/hcloud"
@@ -11,6 +11,11 @@ terraform {
 }
 
 locals {
+  # It is the value of a label, and the start of host names, which have up to 63 characters.
+  name_rule = {
+    pattern = "^[a-zA-Z0-9]([a-zA-Z0-9.-]{0,51}[a-zA-Z0-9])?$"
+    text    = "up to 53 letters, digits, dots and hyphens, with a letter or digit first and last"
+  }
   masters      = [for i in range(var.masters) : cidrhost(var.network, 10 + i)]
   workers      = [for i in range(var.workers) : cidrhost(var.network, 20 + i)]
   is_public    = var.public_api == true
@@ -38,6 +43,18 @@ data "hcloud_server_type" "machines" {
     postcondition {
       condition     = self.architecture == { amd64 = "x86", arm64 = "arm" }[var.architecture]
       error_message = "${each.value} is not for ${var.architecture}. Change `architecture` or `${each.key}_type`."
+    }
+  }
+}
+
+data "hcloud_location" "machines" {
+  for_each = toset(var.locations)
+  name     = each.key
+
+  lifecycle {
+    postcondition {
+      condition     = self.network_zone == var.network_zone
+      error_message = "${each.key} is in the network zone ${self.network_zone}, and `network_zone` is ${var.network_zone}."
     }
   }
 }
@@ -81,7 +98,7 @@ resource "hcloud_server" "master" {
   name                     = "${var.name}-master-${count.index + 1}"
   image                    = var.image
   server_type              = data.hcloud_server_type.machines["master"].name
-  location                 = var.locations[count.index % length(var.locations)]
+  location                 = data.hcloud_location.machines[element(var.locations, count.index)].name
   placement_group_id       = hcloud_placement_group.masters.id
   firewall_ids             = hcloud_firewall.cluster[*].id
   user_data                = module.master[count.index].user_data
@@ -103,6 +120,11 @@ resource "hcloud_server" "master" {
   # Each of these would replace or stop all masters at once.
   lifecycle {
     ignore_changes = [image, user_data, server_type, location, public_net]
+
+    precondition {
+      condition     = module.master[count.index].bytes <= 32768
+      error_message = "The machine config has ${module.master[count.index].bytes} bytes, and Hetzner takes 32768. Shorten `config`, and apply large Addons with kubectl."
+    }
   }
 }
 
@@ -111,7 +133,7 @@ resource "hcloud_server" "worker" {
   name                     = "${var.name}-worker-${count.index + 1}"
   image                    = var.image
   server_type              = data.hcloud_server_type.machines["worker"].name
-  location                 = var.locations[count.index % length(var.locations)]
+  location                 = data.hcloud_location.machines[element(var.locations, count.index)].name
   firewall_ids             = hcloud_firewall.cluster[*].id
   user_data                = module.worker[count.index].user_data
   labels                   = { "kontiki.dev/cluster" = var.name, "kontiki.dev/role" = "worker" }
@@ -138,6 +160,8 @@ resource "hcloud_server" "worker" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { masters = hcloud_server.master[*].id, workers = hcloud_server.worker[*].id }
   values = {
     name             = var.name
     network          = var.network
@@ -168,13 +192,8 @@ output "endpoint" {
   value       = "${local.api}:6443"
 
   precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
+    condition     = length(module.fixed.refusals) == 0
+    error_message = join("\n\n", module.fixed.refusals)
   }
 
   precondition {

@@ -72,6 +72,11 @@ resource "hcloud_network_subnet" "cluster" {
       condition     = var.public_addresses || length(var.node_port_clients) == 0
       error_message = "`node_port_clients` needs `public_addresses`."
     }
+
+    precondition {
+      condition     = var.masters + var.workers + length(local.balancers) + (local.has_router ? 1 : 0) <= 100
+      error_message = "A network takes 100 servers and load balancers. Lower `workers`."
+    }
   }
 }
 
@@ -97,7 +102,8 @@ resource "hcloud_firewall" "router" {
   name  = "${var.name}-router"
 
   dynamic "rule" {
-    for_each = local.router_ports
+    # A rule needs a source.
+    for_each = { for port, ranges in local.router_ports : port => ranges if length(ranges) > 0 }
 
     content {
       direction  = "in"
@@ -115,6 +121,11 @@ resource "hcloud_primary_ip" "router" {
   type        = "ipv4"
   location    = var.locations[0]
   auto_delete = false
+
+  # Another location would change the address.
+  lifecycle {
+    ignore_changes = [location]
+  }
 }
 
 # Hetzner has no service for NAT. While this server is down, the cluster serves its Ingresses, but pulls no images, and its API is not reached from outside.
@@ -123,7 +134,7 @@ resource "hcloud_server" "router" {
   name         = "${var.name}-router"
   image        = "debian-13"
   server_type  = local.default_type
-  location     = var.locations[0]
+  location     = local.forwards_api ? hcloud_primary_ip.router[0].location : var.locations[0]
   firewall_ids = hcloud_firewall.router[*].id
   ssh_keys     = var.router_ssh_keys
   user_data    = "#cloud-config\n${yamlencode(local.router_config)}"

@@ -7,12 +7,27 @@ variable "network" {
   description = "The address range of the machines"
   type        = string
   default     = "10.0.0.0/24"
+
+  validation {
+    condition     = can(regex("^(10|172\\.(1[6-9]|2[0-9]|3[01])|192\\.168)\\.", var.network)) && try(cidrsubnet(var.network, 0, 0), "") == var.network
+    error_message = "The network is a private IPv4 range, written with its first address, such as 10.0.0.0/24."
+  }
+
+  validation {
+    condition     = can(cidrhost(var.network, var.workers == 0 ? 10 + var.masters : 20 + var.workers))
+    error_message = "The network is too small: masters start at its 10th address, and workers at the 20th."
+  }
 }
 
 variable "locations" {
   description = "Locations of one network zone; masters and workers are spread over them"
   type        = list(string)
   default     = ["fsn1", "nbg1", "hel1"]
+
+  validation {
+    condition     = length(var.locations) > 0
+    error_message = "Name at least one location."
+  }
 }
 
 variable "network_zone" {
@@ -48,6 +63,11 @@ variable "api_clients" {
   description = "Address ranges with access to the API at the router; by default `admin_clients`. Include the machine that runs terraform"
   type        = list(string)
   default     = null
+
+  validation {
+    condition     = alltrue([for range in coalesce(var.api_clients, []) : can(cidrhost(range, 0))])
+    error_message = "The firewall takes address ranges, such as 198.51.100.7/32."
+  }
 }
 
 variable "public_api" {
@@ -59,6 +79,11 @@ variable "public_api" {
 variable "admin_clients" {
   description = "Address ranges with access to the router's SSH, or with `public_addresses` to the machine API"
   type        = list(string)
+
+  validation {
+    condition     = alltrue([for range in var.admin_clients : can(cidrhost(range, 0))])
+    error_message = "The firewall takes address ranges, such as 198.51.100.7/32."
+  }
 }
 
 variable "ingress" {
@@ -71,6 +96,11 @@ variable "node_port_clients" {
   description = "Address ranges with access to the node ports of Services, with `public_addresses`"
   type        = list(string)
   default     = []
+
+  validation {
+    condition     = alltrue([for range in var.node_port_clients : can(cidrhost(range, 0))])
+    error_message = "The firewall takes address ranges, such as 198.51.100.7/32."
+  }
 }
 
 variable "existing_network" {

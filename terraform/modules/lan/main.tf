@@ -164,6 +164,16 @@ output "machines" {
     condition     = local.fits
     error_message = "`first_address` has to be a multiple of 16, and `network` needs ${24 + var.workers} addresses from there on."
   }
+
+  precondition {
+    condition     = !contains(concat([local.api], values(local.machines)[*].address, [for i in range(local.pool_size) : try(cidrhost(local.pool, i), "")]), local.gateway)
+    error_message = "The router ${local.gateway} has one of the cluster's addresses. Change `first_address`."
+  }
+}
+
+output "keys" {
+  description = "The keys of the `masters` and the `workers` in `machines`, in the order of their numbers"
+  value       = { masters = [for i in range(var.masters) : "master-${i + 1}"], workers = [for i in range(var.workers) : "worker-${i + 1}"] }
 }
 
 output "user_data" {

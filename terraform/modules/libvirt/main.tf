@@ -1,7 +1,7 @@
 # A cluster of virtual machines on one host with libvirt and QEMU.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     libvirt = {
       source  = "dmacvicar/libvirt"
@@ -11,6 +11,11 @@ terraform {
 }
 
 locals {
+  # It is the start of the names of Nodes and hosts, which have up to 63 characters.
+  name_rule = {
+    pattern = "^[a-z0-9][a-z0-9.-]{0,52}$"
+    text    = "up to 53 lowercase letters, digits, dots and hyphens, with a letter or digit first"
+  }
   machines = module.lan.machines
   is_arm   = var.architecture == "arm64"
   bridge   = try(var.existing_network.bridge, null)
@@ -182,7 +187,7 @@ resource "libvirt_domain" "machine" {
 
   lifecycle {
     # The provider would stop all machines at once.
-    ignore_changes = [memory, vcpu, devices.tpms]
+    ignore_changes = [memory, vcpu, type, cpu, os, devices.tpms]
     # It would leave the machine running on its deleted disk.
     replace_triggered_by = [libvirt_volume.disk[each.key].id]
   }
@@ -191,6 +196,8 @@ resource "libvirt_domain" "machine" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { for role, names in module.lan.keys : role => [for key in names : libvirt_volume.disk[key].id if contains(keys(libvirt_volume.disk), key)] }
   values = {
     name             = var.name
     network          = var.network
@@ -199,6 +206,8 @@ module "fixed" {
     pool             = var.pool
     existing_network = var.existing_network
     "workers == 0"   = var.workers == 0
+    # The provider would replace the network, which disconnects all machines.
+    gateway = var.existing_network == null ? module.lan.addresses.gateway : null
   }
 }
 
@@ -218,13 +227,8 @@ output "endpoint" {
   value       = "${module.lan.addresses.api}:6443"
 
   precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
+    condition     = length(module.fixed.refusals) == 0
+    error_message = join("\n\n", module.fixed.refusals)
   }
 }
 

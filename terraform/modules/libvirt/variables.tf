@@ -14,6 +14,11 @@ variable "disk_gib" {
   description = "The size of each machine's disk"
   type        = number
   default     = 20
+
+  validation {
+    condition     = var.disk_gib >= 2 && floor(var.disk_gib) == var.disk_gib
+    error_message = "The node image needs a whole number of GiB, 2 or more."
+  }
 }
 
 variable "vcpus" {

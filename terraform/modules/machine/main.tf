@@ -82,6 +82,12 @@ output "user_data" {
   sensitive   = true
 }
 
+output "bytes" {
+  description = "The size of the machine config, which each cloud limits"
+  # `length` counts characters.
+  value = nonsensitive(floor(length(trimsuffix(trimsuffix(base64encode(yamlencode(local.document)), "="), "=")) * 3 / 4))
+}
+
 output "addons" {
   description = "The Addons that `master_settings` create, as manifests for a cluster that exists"
   value = join("---\n", [

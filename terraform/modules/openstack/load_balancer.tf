@@ -1,9 +1,11 @@
 # One load balancer of Octavia for the API, the masters' machine API and Ingresses.
 
 locals {
+  # OVN keeps the addresses of clients and has no filter of its own, so the security groups of the machines filter them.
+  is_ovn        = var.load_balancer_provider == "ovn"
   ingress_ports = { for name, port in { http = 80, https = 443 } : name => port if length(var.ingress_clients) > 0 }
-  # A master has no public address, and needs its machine API when the cluster is down.
-  machine_ports = { for i in range(var.masters) : "master-${i + 1}" => 10241 + i }
+  # A master has no public address, and needs its machine API when the cluster is down. A listener without clients would admit everyone.
+  machine_ports = { for i in range(var.masters) : "master-${i + 1}" => 10241 + i if length(local.admins) > 0 }
   listeners = merge(
     { api = { port = 6443, target_port = 6443, clients = var.api_clients, members = local.addresses } },
     { for name, port in local.machine_ports : name => { port = port, target_port = 10240, clients = local.admins, members = [local.addresses[port - 10241]] } },
@@ -12,8 +14,16 @@ locals {
 }
 
 resource "openstack_lb_loadbalancer_v2" "cluster" {
-  name          = var.name
-  vip_subnet_id = local.subnet
+  name                  = var.name
+  vip_subnet_id         = local.subnet
+  loadbalancer_provider = var.load_balancer_provider
+
+  lifecycle {
+    postcondition {
+      condition     = local.is_ovn || self.loadbalancer_provider != "ovn"
+      error_message = "The load balancers of this cloud are OVN's. Set `load_balancer_provider = \"ovn\"`, and apply again."
+    }
+  }
 }
 
 resource "openstack_lb_listener_v2" "cluster" {
@@ -22,7 +32,7 @@ resource "openstack_lb_listener_v2" "cluster" {
   loadbalancer_id = openstack_lb_loadbalancer_v2.cluster.id
   protocol        = "TCP"
   protocol_port   = each.value.port
-  allowed_cidrs   = each.value.clients
+  allowed_cidrs   = local.is_ovn ? null : distinct(each.value.clients)
   # Watches and WebSockets can be idle for minutes.
   timeout_client_data = 3600000
   timeout_member_data = 3600000
@@ -33,7 +43,7 @@ resource "openstack_lb_pool_v2" "cluster" {
   name        = "${var.name}-${each.key}"
   listener_id = openstack_lb_listener_v2.cluster[each.key].id
   protocol    = "TCP"
-  lb_method   = "LEAST_CONNECTIONS"
+  lb_method   = local.is_ovn ? "SOURCE_IP_PORT" : "LEAST_CONNECTIONS"
 }
 
 resource "openstack_lb_monitor_v2" "cluster" {

@@ -1,7 +1,7 @@
 # A cluster on OpenStack: masters and workers across zones, with private addresses only.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     openstack = {
       source  = "terraform-provider-openstack/openstack"
@@ -11,6 +11,11 @@ terraform {
 }
 
 locals {
+  # Nova cuts host names at 63 characters, which would give all nodes one name.
+  name_rule = {
+    pattern = "^.{1,53}$"
+    text    = "1 to 53 characters"
+  }
   addresses = [for port in openstack_networking_port_v2.master : port.all_fixed_ips[0]]
   workers   = [for port in openstack_networking_port_v2.worker : port.all_fixed_ips[0]]
   api       = openstack_networking_floatingip_v2.cluster.address
@@ -126,6 +131,11 @@ resource "openstack_compute_instance_v2" "master" {
   # Each of these would replace or stop all masters at once.
   lifecycle {
     ignore_changes = [image_id, block_device, user_data, flavor_name, availability_zone]
+
+    precondition {
+      condition     = module.master[count.index].bytes <= 49149
+      error_message = "The machine config has ${module.master[count.index].bytes} bytes, and Nova takes 49149. Shorten `config`, and apply large Addons with kubectl."
+    }
   }
 }
 
@@ -175,6 +185,8 @@ resource "openstack_compute_instance_v2" "worker" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { masters = openstack_compute_instance_v2.master[*].id, workers = openstack_compute_instance_v2.worker[*].id }
   values = {
     name             = var.name
     network          = var.network

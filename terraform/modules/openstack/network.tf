@@ -1,10 +1,11 @@
 # The network with its router, unless one exists, and the firewall.
 
 locals {
-  is_new  = var.existing_subnet == null
-  network = local.is_new ? openstack_networking_network_v2.cluster[0].id : data.openstack_networking_subnet_v2.existing[0].network_id
-  subnet  = local.is_new ? openstack_networking_router_interface_v2.cluster[0].subnet_id : var.existing_subnet
-  range   = local.is_new ? var.network : data.openstack_networking_subnet_v2.existing[0].cidr
+  is_new          = var.existing_subnet == null
+  network         = local.is_new ? openstack_networking_network_v2.cluster[0].id : data.openstack_networking_subnet_v2.existing[0].network_id
+  subnet          = local.is_new ? openstack_networking_router_interface_v2.cluster[0].subnet_id : var.existing_subnet
+  range           = local.is_new ? var.network : data.openstack_networking_subnet_v2.existing[0].cidr
+  firewall_ranges = concat(var.api_clients, local.admins, var.ingress_clients, var.node_port_clients)
   groups = {
     masters  = openstack_networking_secgroup_v2.masters.id
     machines = openstack_networking_secgroup_v2.machines.id
@@ -13,8 +14,13 @@ locals {
 
 module "ports" {
   source = "../ports"
-  # Other clients come through the load balancers.
-  clients = { api = [], admins = local.admins, ingress = [], node_ports = var.node_port_clients }
+  # Other load balancers than OVN's connect from the subnet, which has its own rules. Neutron refuses a rule that exists.
+  clients = {
+    api        = local.is_ovn ? setsubtract(var.api_clients, [local.range]) : []
+    admins     = local.admins
+    ingress    = local.is_ovn ? setsubtract(var.ingress_clients, [local.range]) : []
+    node_ports = var.node_port_clients
+  }
 }
 
 data "openstack_networking_network_v2" "external" {
@@ -85,7 +91,7 @@ resource "openstack_networking_secgroup_rule_v2" "clients" {
   port_range_max    = each.value.last
 }
 
-# The load balancer connects from an address of the subnet that is not known.
+# The load balancer and its health checks connect from an address of the subnet that is not known.
 resource "openstack_networking_secgroup_rule_v2" "forwarded" {
   for_each          = merge({ api = 6443, machine = 10240 }, local.ingress_ports)
   security_group_id = local.groups[contains(["api", "machine"], each.key) ? "masters" : "machines"]

@@ -23,7 +23,7 @@ locals {
   rules = {
     for name, rule in local.table : name => merge(rule, {
       ports  = rule.first == rule.last ? tostring(rule.first) : "${rule.first}-${rule.last}"
-      ranges = lookup(var.clients, rule.from, [])
+      ranges = distinct(lookup(var.clients, rule.from, []))
     })
   }
 }

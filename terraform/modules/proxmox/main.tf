@@ -1,7 +1,7 @@
 # A cluster of virtual machines on the nodes of Proxmox VE 8.4 or newer.
 
 terraform {
-  required_version = ">= 1.4"
+  required_version = ">= 1.9"
   required_providers {
     proxmox = {
       source  = "bpg/proxmox"
@@ -11,6 +11,11 @@ terraform {
 }
 
 locals {
+  # It is the start of the names of Nodes and hosts, which have up to 63 characters.
+  name_rule = {
+    pattern = "^[a-z0-9][a-z0-9.-]{0,52}$"
+    text    = "up to 53 lowercase letters, digits, dots and hyphens, with a letter or digit first"
+  }
   machines = module.lan.machines
   vms      = proxmox_virtual_environment_vm.machine
   inside = {
@@ -216,6 +221,8 @@ resource "proxmox_virtual_environment_firewall_options" "machine" {
 module "fixed" {
   source  = "../fixed"
   masters = var.masters
+  workers = var.workers
+  ids     = { for role, names in module.lan.keys : role => [for key in names : local.vms[key].id if contains(keys(local.vms), key)] }
   values = {
     name           = var.name
     network        = var.network
@@ -242,13 +249,8 @@ output "endpoint" {
   value       = "${module.lan.addresses.api}:6443"
 
   precondition {
-    condition     = length(module.fixed.changes) == 0
-    error_message = "An existing cluster cannot change ${join(", ", module.fixed.changes)}. Undo that, or create another cluster."
-  }
-
-  precondition {
-    condition     = module.fixed.keeps_quorum
-    error_message = module.fixed.quorum_error
+    condition     = length(module.fixed.refusals) == 0
+    error_message = join("\n\n", module.fixed.refusals)
   }
 }
 

@@ -2,6 +2,11 @@ variable "disk_gib" {
   description = "The size of each machine's disk"
   type        = number
   default     = 20
+
+  validation {
+    condition     = var.disk_gib >= 2 && floor(var.disk_gib) == var.disk_gib
+    error_message = "The node image needs a whole number of GiB, 2 or more."
+  }
 }
 
 variable "vcpus" {
@@ -88,6 +93,11 @@ variable "vlan" {
   description = "The VLAN of the machines"
   type        = number
   default     = null
+
+  validation {
+    condition     = var.vlan == null ? true : var.vlan >= 0 && var.vlan <= 4094
+    error_message = "A VLAN has a number up to 4094."
+  }
 }
 
 variable "disk_storage" {

@@ -19,13 +19,17 @@ mock_provider "aws" {
   mock_data "aws_ec2_instance_type" {
     defaults = { supported_architectures = ["x86_64", "arm64"] }
   }
+  mock_data "aws_s3_bucket" {
+    defaults = { bucket_region = "eu-west-1" }
+  }
   mock_data "aws_subnet" {
     defaults = { vpc_id = "vpc-1", cidr_block = "172.16.4.0/24", availability_zone = "us-east-2a" }
   }
 }
 
 variables {
-  bootstrap     = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap     = { program = "sleep 1; true" }
   api_clients   = ["198.51.100.7/32"]
   release       = "../../tests/release"
   zones         = ["eu-west-1a", "eu-west-1b"]
@@ -87,6 +91,11 @@ run "create" {
     condition     = length(aws_instance.master[0].user_data) < 10000
     error_message = "With real certificates, user data exceeds 16 kB."
   }
+
+  assert {
+    condition     = contains(aws_autoscaling_group.workers.suspended_processes, "AZRebalance")
+    error_message = "The group deletes workers with their local volumes by itself."
+  }
 }
 
 run "administrators" {
@@ -117,6 +126,76 @@ run "too_few_masters" {
 
   variables {
     masters = 1
+  }
+}
+
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [aws_instance.master[1]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [aws_instance.master[1], aws_instance.master[2]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "large_config" {
+  command         = plan
+  expect_failures = [aws_instance.master]
+
+  variables {
+    config = { addons = { large = join("", [for i in range(9) : replace(format("%01000d", 0), "0", "ä")]) } }
+  }
+}
+
+run "range_named_twice" {
+  command = plan
+
+  variables {
+    api_clients = ["198.51.100.7/32", "198.51.100.7/32"]
+  }
+
+  assert {
+    condition     = contains(keys(aws_vpc_security_group_ingress_rule.listener), "api 198.51.100.7/32")
+    error_message = "The range has no rule."
   }
 }
 
@@ -167,6 +246,12 @@ run "existing_network_and_arm64" {
     existing_network = { machines = ["subnet-1"] }
     architecture     = "arm64"
     workers          = 0
+    backup_region    = "eu-west-1"
+  }
+
+  assert {
+    condition     = yamldecode(aws_instance.master[0].user_data).backups.s3Region == "eu-west-1"
+    error_message = "Masters look for the bucket in their own region."
   }
 
   assert {
@@ -221,5 +306,120 @@ run "wrong_architecture" {
   override_data {
     target = data.aws_ec2_instance_type.machines["worker"]
     values = { supported_architectures = ["arm64"] }
+  }
+}
+
+run "long_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "a-name-with-25-characters"
+  }
+}
+
+run "capitals_in_the_bucket" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "Shop"
+  }
+}
+
+run "small_network" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.network]
+
+  variables {
+    network = "10.0.0.0/24"
+  }
+}
+
+run "zone_twice" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.zones]
+
+  variables {
+    zones = ["eu-west-1a", "eu-west-1a"]
+  }
+}
+
+run "reserved_tag" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.tags]
+
+  variables {
+    tags = { "aws:team" = "shop" }
+  }
+}
+
+run "too_few_addresses" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.master_addresses]
+
+  variables {
+    master_addresses = ["10.0.0.10"]
+  }
+}
+
+run "url_of_the_bucket" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.backup_bucket]
+
+  variables {
+    backup_bucket = "s3://backups"
+  }
+}
+
+run "small_disk" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.disk_gib]
+
+  variables {
+    disk_gib = 1
+  }
+}
+
+run "half_a_worker" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.workers]
+
+  variables {
+    workers = 1.5
+  }
+}
+
+run "two_subnets_in_a_zone" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [aws_lb.cluster]
+
+  variables {
+    existing_network = { machines = ["subnet-1", "subnet-2"] }
+    backup_bucket    = ""
+  }
+}
+
+run "bucket_in_another_region" {
+  state_key       = "bucket"
+  expect_failures = [check.region]
+
+  variables {
+    name   = "backups"
+    region = "us-east-2"
+  }
+
+  module {
+    source = "./bucket"
   }
 }

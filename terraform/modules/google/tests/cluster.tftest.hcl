@@ -2,7 +2,7 @@
 
 mock_provider "google" {
   mock_resource "google_service_account" {
-    defaults = { email = "account@shop.iam.gserviceaccount.com" }
+    defaults = { email = "account@shop.iam.gserviceaccount.com", project = "example.com:shop" }
   }
   mock_resource "google_compute_image" {
     defaults = { self_link = "first" }
@@ -22,7 +22,8 @@ mock_provider "google" {
 }
 
 variables {
-  bootstrap   = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap   = { program = "sleep 1; true" }
   api_clients = ["198.51.100.7/32"]
   release     = "../../tests/release"
   region      = "us-east1"
@@ -86,6 +87,86 @@ run "too_few_masters" {
 
   variables {
     masters = 1
+  }
+}
+
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [google_compute_instance.master[1]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [google_compute_instance.master[1], google_compute_instance.master[2]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "large_config" {
+  command         = plan
+  expect_failures = [google_compute_instance.master]
+
+  variables {
+    config = { addons = { large = join("", [for i in range(270) : format("%01000d", i)]) } }
+  }
+}
+
+run "ipv6_beside_ipv4" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    admin_clients = ["2001:db8::/32"]
+  }
+}
+
+run "autoscaled" {
+  command = plan
+
+  variables {
+    autoscaled = true
+    workers    = 3
+  }
+
+  assert {
+    condition     = google_compute_region_instance_group_manager.workers.target_size != 3
+    error_message = "An apply resets the size of the group."
   }
 }
 
@@ -161,5 +242,101 @@ run "existing_network_and_arm64" {
   assert {
     condition     = strcontains(output.addons, "10.9.0.2")
     error_message = "Volumes are not on Filestore."
+  }
+
+  assert {
+    condition     = google_filestore_instance.volumes[0].networks[0].network == "projects/host/global/networks/shared" && google_filestore_instance.volumes[0].networks[0].connect_mode == "PRIVATE_SERVICE_ACCESS"
+    error_message = "Filestore looks for the shared VPC in the cluster's project."
+  }
+}
+
+run "filestore_dropped" {
+  command         = plan
+  state_key       = "existing_network_and_arm64"
+  expect_failures = [output.endpoint]
+
+  variables {
+    existing_subnetwork = "projects/host/regions/us-east1/subnetworks/apps"
+    architecture        = "arm64"
+  }
+}
+
+run "without_cloud_armor" {
+  state_key = "without_cloud_armor"
+
+  variables {
+    name        = "on-google"
+    cloud_armor = false
+    api_clients = ["0.0.0.0/0"]
+  }
+
+  assert {
+    condition     = length(google_compute_security_policy.cluster) == 0 && google_compute_backend_service.cluster["api"].security_policy == null
+    error_message = "The project needs a quota for security policies."
+  }
+
+  assert {
+    condition     = google_storage_bucket.release[0].name == "shop-on-gce-image"
+    error_message = "Google refuses the name of the bucket."
+  }
+}
+
+run "limited_clients_without_cloud_armor" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.cloud_armor]
+
+  variables {
+    cloud_armor = false
+  }
+}
+
+run "autoscaled_from_the_start" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [output.worker_group]
+
+  variables {
+    autoscaled = true
+  }
+}
+
+run "long_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "name-with-23-characters"
+  }
+}
+
+run "zone_of_another_region" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.zones]
+
+  variables {
+    zones = ["us-east4-a"]
+  }
+}
+
+run "size_of_filestore" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.filestore_gib]
+
+  variables {
+    filestore_gib = 2000
+  }
+}
+
+run "small_network" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.network]
+
+  variables {
+    network = "10.0.0.0/29"
   }
 }

@@ -25,13 +25,17 @@ mock_provider "hcloud" {
   mock_data "hcloud_server_type" {
     defaults = { architecture = "x86" }
   }
+  mock_data "hcloud_location" {
+    defaults = { network_zone = "eu-central" }
+  }
   mock_data "hcloud_network" {
     defaults = { ip_range = "10.8.0.0/16" }
   }
 }
 
 variables {
-  bootstrap     = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap     = { program = "sleep 1; true" }
   admin_clients = ["198.51.100.7/32"]
   image         = "first"
   secrets = {
@@ -109,6 +113,111 @@ run "too_few_masters" {
 
   variables {
     masters = 1
+  }
+}
+
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [hcloud_server.master[1]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [hcloud_server.master[1], hcloud_server.master[2]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "worker_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [hcloud_server.worker[1]]
+  }
+}
+
+run "large_config" {
+  command         = plan
+  expect_failures = [hcloud_server.master]
+
+  variables {
+    config = { addons = { large = join("", [for i in range(33) : format("%01000d", i)]) } }
+  }
+}
+
+run "other_locations" {
+  command = plan
+
+  variables {
+    locations = ["hel1"]
+  }
+
+  assert {
+    condition     = hcloud_primary_ip.router[0].location == "fsn1" && hcloud_server.router[0].location == "fsn1"
+    error_message = "The address of the API would be replaced."
+  }
+}
+
+run "many_workers" {
+  command = plan
+
+  variables {
+    workers = 26
+  }
+
+  assert {
+    condition     = hcloud_load_balancer.cluster["ingress"].load_balancer_type == "lb21" && hcloud_load_balancer.cluster["api"].load_balancer_type == "lb11"
+    error_message = "A load balancer does not fit its targets."
+  }
+}
+
+run "no_clients" {
+  command = plan
+
+  variables {
+    admin_clients = []
+  }
+
+  assert {
+    condition     = length(hcloud_firewall.router[0].rule) == 0
+    error_message = "A rule has no source."
   }
 }
 
@@ -224,5 +333,65 @@ run "wrong_architecture" {
     architecture = "arm64"
     master_type  = "cx23"
     worker_type  = "cx23"
+  }
+}
+
+run "underscore_in_the_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "my_shop"
+  }
+}
+
+run "public_network" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.network]
+
+  variables {
+    network = "198.51.100.0/24"
+  }
+}
+
+run "small_network" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.network]
+
+  variables {
+    network = "10.0.0.0/28"
+  }
+}
+
+run "address_without_a_length" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.admin_clients]
+
+  variables {
+    admin_clients = ["198.51.100.7"]
+  }
+}
+
+run "other_network_zone" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [data.hcloud_location.machines]
+
+  variables {
+    network_zone = "us-east"
+  }
+}
+
+run "full_network" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [hcloud_network_subnet.cluster]
+
+  variables {
+    workers = 95
   }
 }

@@ -3,7 +3,8 @@
 mock_provider "libvirt" {}
 
 variables {
-  bootstrap = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap = { program = "sleep 1; true" }
   release   = "../../tests/release"
   secrets = {
     api_certificate        = "certificate"
@@ -49,6 +50,86 @@ run "too_few_masters" {
 
   variables {
     masters = 1
+  }
+}
+
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [libvirt_volume.image["master-1"]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [libvirt_volume.image["master-1"], libvirt_volume.image["master-2"]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "worker_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [libvirt_volume.image["worker-2"]]
+  }
+}
+
+run "other_router" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    gateway = "10.17.3.2"
+  }
+}
+
+run "other_hardware" {
+  command = plan
+
+  variables {
+    emulate  = true
+    firmware = { code = "code", variables = "variables" }
+  }
+
+  assert {
+    condition     = libvirt_domain.machine["master-1"].type == "kvm" && libvirt_domain.machine["master-1"].cpu.mode == "host-passthrough" && libvirt_domain.machine["master-1"].os.loader != "code"
+    error_message = "All machines would be stopped at once."
   }
 }
 
@@ -114,5 +195,15 @@ run "existing_network_and_arm64" {
   assert {
     condition     = strcontains(output.addons, "nfs.csi.k8s.io")
     error_message = "There are no volumes on NFS."
+  }
+}
+
+run "capitals_in_the_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "Shop"
   }
 }

@@ -16,7 +16,8 @@ mock_provider "openstack" {
 }
 
 variables {
-  bootstrap        = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap        = { program = "sleep 1; true" }
   api_clients      = ["198.51.100.7/32"]
   release          = "../../tests/release"
   external_network = "public"
@@ -72,6 +73,94 @@ run "too_few_masters" {
 
   variables {
     masters = 1
+  }
+}
+
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [openstack_compute_instance_v2.master[1]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [openstack_compute_instance_v2.master[1], openstack_compute_instance_v2.master[2]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "worker_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [openstack_compute_instance_v2.worker[1]]
+  }
+}
+
+run "large_config" {
+  command         = plan
+  expect_failures = [openstack_compute_instance_v2.master]
+
+  variables {
+    config = { addons = { large = join("", [for i in range(50) : format("%01000d", i)]) } }
+  }
+}
+
+run "ipv6" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    ingress_clients = ["::/0"]
+  }
+}
+
+run "no_administrators" {
+  command = plan
+
+  variables {
+    admin_clients = []
+  }
+
+  assert {
+    condition     = alltrue([for listener in openstack_lb_listener_v2.cluster : length(listener.allowed_cidrs) > 0])
+    error_message = "A listener admits everyone."
   }
 }
 
@@ -137,5 +226,57 @@ run "existing_network_and_arm64" {
   assert {
     condition     = openstack_compute_instance_v2.master[0].block_device[0].volume_type == "luks" && openstack_compute_instance_v2.worker[0].block_device[0].volume_type == "luks" && strcontains(output.addons, "luks")
     error_message = "A disk does not have the type."
+  }
+}
+
+run "ovn" {
+  state_key = "ovn"
+
+  variables {
+    load_balancer_provider = "ovn"
+    api_clients            = ["198.51.100.7/32", "10.0.0.0/24"]
+    admin_clients          = ["203.0.113.0/24"]
+  }
+
+  assert {
+    condition     = alltrue([for listener in openstack_lb_listener_v2.cluster : listener.allowed_cidrs == null]) && toset(values(openstack_lb_pool_v2.cluster)[*].lb_method) == toset(["SOURCE_IP_PORT"])
+    error_message = "OVN refuses a field."
+  }
+
+  assert {
+    condition     = keys(openstack_networking_secgroup_rule_v2.clients) == ["api 198.51.100.7/32", "http 0.0.0.0/0", "https 0.0.0.0/0", "machine 203.0.113.0/24"]
+    error_message = "The security groups do not admit exactly the clients."
+  }
+}
+
+run "ovn_by_default" {
+  command         = plan
+  state_key       = "ovn_by_default"
+  expect_failures = [openstack_lb_loadbalancer_v2.cluster]
+
+  override_resource {
+    target          = openstack_lb_loadbalancer_v2.cluster
+    override_during = plan
+    values          = { loadbalancer_provider = "ovn" }
+  }
+}
+
+run "network_with_a_host_address" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.network]
+
+  variables {
+    network = "10.0.0.1/24"
+  }
+}
+
+run "long_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = format("%054d", 0)
   }
 }

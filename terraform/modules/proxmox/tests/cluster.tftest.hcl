@@ -10,7 +10,8 @@ mock_provider "proxmox" {
 }
 
 variables {
-  bootstrap     = { program = "true" }
+  # Plans are told apart by their time, in seconds.
+  bootstrap     = { program = "sleep 1; true" }
   release       = "../../tests/release"
   hosts         = ["a", "b", "c"]
   network       = "192.168.1.0/24"
@@ -81,6 +82,63 @@ run "too_few_masters" {
   }
 }
 
+run "one_master_replaced" {
+  command = plan
+
+  plan_options {
+    replace = [terraform_data.machine["master-1"]]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "two_masters_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [terraform_data.machine["master-1"], terraform_data.machine["master-2"]]
+  }
+}
+
+run "fewer_workers" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  variables {
+    workers = 1
+  }
+}
+
+run "fewer_workers_confirmed" {
+  command = plan
+
+  variables {
+    workers = 1
+  }
+
+  plan_options {
+    replace = [module.fixed.terraform_data.volumes]
+  }
+
+  assert {
+    condition     = output.endpoint == run.create.endpoint
+    error_message = "The address of the API changes."
+  }
+}
+
+run "worker_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [terraform_data.machine["worker-2"]]
+  }
+}
+
 run "plan_again" {
   command = plan
 
@@ -118,5 +176,25 @@ run "new_image_tokens_and_workers" {
   assert {
     condition     = yamldecode(proxmox_virtual_environment_file.config["worker-7"].source_raw[0].data).cluster.token == "second"
     error_message = "New workers do not get the change."
+  }
+}
+
+run "underscore_in_the_name" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.name]
+
+  variables {
+    name = "my_shop"
+  }
+}
+
+run "no_such_vlan" {
+  command         = plan
+  state_key       = "new"
+  expect_failures = [var.vlan]
+
+  variables {
+    vlan = 4095
   }
 }
