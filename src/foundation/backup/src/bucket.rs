@@ -14,7 +14,7 @@ use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, Ret
 
 use crate::Error;
 use crate::credentials::CredentialSource;
-use crate::transport::BucketConnector;
+use crate::transport::{BucketConnector, ChecksumChoice};
 
 /// The size of a part of an upload. An upload has at most 10,000 parts: 160 GB.
 const PART_BYTES: usize = 16 * 1024 * 1024;
@@ -35,10 +35,27 @@ pub struct BucketOptions {
     pub credentials_file: Option<PathBuf>,
 }
 
+/// The clients of a bucket. They differ only in their uploads.
+#[derive(Debug)]
+struct Clients {
+    plain: AmazonS3,
+    with_checksum: AmazonS3,
+    checksum: ChecksumChoice,
+}
+
+impl Clients {
+    fn for_upload(&self, has_checksum: bool) -> &AmazonS3 {
+        match has_checksum {
+            true => &self.with_checksum,
+            false => &self.plain,
+        }
+    }
+}
+
 /// A bucket with a prefix for all object names.
 #[derive(Debug)]
 pub(crate) struct Bucket {
-    store: Arc<AmazonS3>,
+    clients: Arc<Clients>,
     prefix: String,
     display_url: String,
 }
@@ -63,6 +80,7 @@ impl Bucket {
         }
         let source = CredentialSource(options.credentials_file.clone());
         let credentials = source.read().map_err(&invalid)?;
+        let checksum = ChecksumChoice::new(options.endpoint.is_none());
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(options.region.as_deref().unwrap_or(DEFAULT_REGION))
@@ -72,7 +90,7 @@ impl Bucket {
                 retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             })
-            .with_http_connector(BucketConnector);
+            .with_http_connector(BucketConnector(checksum.clone()));
         if let Some(endpoint) = &options.endpoint {
             if !endpoint.starts_with("https://") && !endpoint.starts_with("http://") {
                 return Err(invalid(format!(
@@ -82,9 +100,6 @@ impl Bucket {
             builder = builder
                 .with_endpoint(endpoint)
                 .with_allow_http(endpoint.starts_with("http://"));
-        } else {
-            // Object Lock demands a checksum. Not all other services know this one.
-            builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
         match credentials {
             Some(_) => builder = builder.with_credentials(Arc::new(source)),
@@ -98,9 +113,13 @@ impl Bucket {
             // On EC2, the instance metadata service provides the credentials.
             None => {}
         }
-        let store = builder.build().map_err(|e| invalid(e.to_string()))?;
+        let build = |builder: AmazonS3Builder| builder.build().map_err(|e| invalid(e.to_string()));
         Ok(Bucket {
-            store: Arc::new(store),
+            clients: Arc::new(Clients {
+                plain: build(builder.clone())?,
+                with_checksum: build(builder.with_checksum_algorithm(Checksum::SHA256))?,
+                checksum,
+            }),
             prefix: prefix.trim_matches('/').to_owned(),
             display_url: destination.to_owned(),
         })
@@ -123,7 +142,8 @@ impl Bucket {
     pub(crate) async fn list(&self) -> Result<Vec<(String, u64)>, Error> {
         let prefix = (!self.prefix.is_empty()).then(|| Path::from(self.prefix.as_str()));
         let found = self
-            .store
+            .clients
+            .plain
             .list_with_delimiter(prefix.as_ref())
             .await
             .map_err(self.error("list the snapshots"))?;
@@ -134,7 +154,7 @@ impl Bucket {
 
     pub(crate) fn upload(&self, name: &str) -> BucketUpload {
         BucketUpload {
-            store: Arc::clone(&self.store),
+            clients: Arc::clone(&self.clients),
             display_url: self.display_url.clone(),
             path: self.path(name),
             buffer: BytesMut::new(),
@@ -146,7 +166,7 @@ impl Bucket {
         &self,
         name: &str,
     ) -> Result<Option<BoxStream<'static, io::Result<Bytes>>>, Error> {
-        match self.store.get(&self.path(name)).await {
+        match self.clients.plain.get(&self.path(name)).await {
             Ok(found) => Ok(Some(found.into_stream().map_err(io::Error::other).boxed())),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(e) => Err(self.error("read a snapshot")(e)),
@@ -154,7 +174,7 @@ impl Bucket {
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
-        match self.store.delete(&self.path(name)).await {
+        match self.clients.plain.delete(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
             deleted => deleted.map_err(self.error("delete a snapshot")),
         }
@@ -164,7 +184,7 @@ impl Bucket {
 /// An object that is being uploaded. It appears when the upload is complete.
 #[derive(Debug)]
 pub(crate) struct BucketUpload {
-    store: Arc<AmazonS3>,
+    clients: Arc<Clients>,
     display_url: String,
     path: Path,
     buffer: BytesMut,
@@ -183,13 +203,37 @@ impl BucketUpload {
     }
 
     async fn upload_part(&mut self, part: Bytes) -> Result<(), Error> {
-        if self.multipart.is_none() {
-            let upload = self.store.put_multipart(&self.path).await;
-            self.multipart = Some(upload.map_err(|source| self.error(source))?);
-        }
-        let parts = self.multipart.as_mut().expect("the upload has begun");
+        let Some(parts) = &mut self.multipart else {
+            return self.begin(part, true).await;
+        };
         let sent = parts.put_part(PutPayload::from_bytes(part)).await;
         sent.map_err(|source| self.error(source))
+    }
+
+    /// Sends the first part, or the whole object. If the service refuses it with a checksum it gets
+    /// it without, and the other way round.
+    async fn begin(&mut self, bytes: Bytes, is_part: bool) -> Result<(), Error> {
+        let has_checksum = self.clients.checksum.is_sent();
+        let mut sent = self.send_first(bytes.clone(), is_part, has_checksum).await;
+        if sent.is_err() && self.clients.checksum.is_sent() != has_checksum {
+            self.abort().await;
+            sent = self.send_first(bytes, is_part, !has_checksum).await;
+        }
+        sent.map_err(|source| self.error(source))
+    }
+
+    async fn send_first(
+        &mut self,
+        bytes: Bytes,
+        is_part: bool,
+        has_checksum: bool,
+    ) -> object_store::Result<()> {
+        let client = self.clients.for_upload(has_checksum);
+        if !is_part {
+            return client.put(&self.path, bytes.into()).await.map(drop);
+        }
+        let parts = client.put_multipart(&self.path).await?;
+        self.multipart.insert(parts).put_part(bytes.into()).await
     }
 
     fn error(&self, source: object_store::Error) -> Error {
@@ -203,11 +247,7 @@ impl BucketUpload {
     pub(crate) async fn finish(mut self) -> Result<(), Error> {
         let last = std::mem::take(&mut self.buffer).freeze();
         if self.multipart.is_none() {
-            let put = self
-                .store
-                .put(&self.path, PutPayload::from_bytes(last))
-                .await;
-            return put.map(drop).map_err(|source| self.error(source));
+            return self.begin(last, false).await;
         }
         let mut finished = self.upload_part(last).await;
         if finished.is_ok()
@@ -223,8 +263,8 @@ impl BucketUpload {
     }
 
     /// Removes the parts, which the service would keep and charge for.
-    pub(crate) async fn abort(mut self) {
-        if let Some(parts) = &mut self.multipart
+    pub(crate) async fn abort(&mut self) {
+        if let Some(mut parts) = self.multipart.take()
             && let Err(error) = parts.abort().await
         {
             tracing::warn!(destination = self.display_url, %error, "the parts of a failed upload cannot be removed");

@@ -13,7 +13,7 @@ use object_store::aws::AwsCredential;
 pub(crate) struct CredentialSource(pub(crate) Option<PathBuf>);
 
 impl CredentialSource {
-    pub(crate) fn read(&self) -> Result<Option<Credentials>, String> {
+    pub(crate) fn read(&self) -> Result<Option<AwsCredential>, String> {
         find(&|name| match (&self.0, name) {
             (Some(file), "AWS_SHARED_CREDENTIALS_FILE") => Some(file.display().to_string()),
             (Some(_), "AWS_PROFILE") | (None, _) => std::env::var(name).ok(),
@@ -33,44 +33,23 @@ impl CredentialProvider for CredentialSource {
             store: "S3",
             source: why.into(),
         })?;
-        Ok(Arc::new(AwsCredential {
-            key_id: found.access_key_id,
-            secret_key: found.secret_access_key,
-            token: found.session_token,
-        }))
-    }
-}
-
-/// The credentials that sign requests.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Credentials {
-    pub(crate) access_key_id: String,
-    pub(crate) secret_access_key: String,
-    pub(crate) session_token: Option<String>,
-}
-
-impl std::fmt::Debug for Credentials {
-    /// Omits the secret.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Credentials")
-            .field("access_key_id", &self.access_key_id)
-            .finish_non_exhaustive()
+        Ok(Arc::new(found))
     }
 }
 
 /// Reads the credentials from environment variables, else from the file that the environment names,
 /// else from `~/.aws/credentials`.
-fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
+fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<AwsCredential>, String> {
     let variable = |name: &str| env(name).filter(|value| !value.is_empty());
     match (
         variable("AWS_ACCESS_KEY_ID"),
         variable("AWS_SECRET_ACCESS_KEY"),
     ) {
-        (Some(access_key_id), Some(secret_access_key)) => {
-            return Ok(Some(Credentials {
-                access_key_id,
-                secret_access_key,
-                session_token: variable("AWS_SESSION_TOKEN"),
+        (Some(key_id), Some(secret_key)) => {
+            return Ok(Some(AwsCredential {
+                key_id,
+                secret_key,
+                token: variable("AWS_SESSION_TOKEN"),
             }));
         }
         (None, None) => {}
@@ -107,7 +86,7 @@ fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, Str
 }
 
 /// The credentials in one section of an INI file.
-fn parse(text: &str, profile: &str) -> Option<Credentials> {
+fn parse(text: &str, profile: &str) -> Option<AwsCredential> {
     let mut is_in_profile = false;
     let (mut id, mut secret, mut token) = (None, None, None);
     for line in text.lines().map(str::trim) {
@@ -123,10 +102,10 @@ fn parse(text: &str, profile: &str) -> Option<Credentials> {
             }
         }
     }
-    Some(Credentials {
-        access_key_id: id?,
-        secret_access_key: secret?,
-        session_token: token,
+    Some(AwsCredential {
+        key_id: id?,
+        secret_key: secret?,
+        token,
     })
 }
 
@@ -134,7 +113,7 @@ fn parse(text: &str, profile: &str) -> Option<Credentials> {
 mod tests {
     use super::*;
 
-    fn find_with_env(vars: &[(&str, &str)]) -> Result<Option<Credentials>, String> {
+    fn find_with_env(vars: &[(&str, &str)]) -> Result<Option<AwsCredential>, String> {
         find(&|name| {
             let var = vars.iter().find(|(n, _)| *n == name);
             var.map(|(_, value)| (*value).to_owned())
@@ -145,7 +124,7 @@ mod tests {
     fn the_environment_takes_precedence_over_a_file() {
         let c = find_with_env(&[("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s")]);
         let c = c.expect("valid").expect("found");
-        assert_eq!((c.access_key_id.as_str(), c.session_token), ("a", None));
+        assert_eq!((c.key_id.as_str(), c.token), ("a", None));
         assert!(find_with_env(&[("AWS_ACCESS_KEY_ID", "a")]).is_err());
         assert_eq!(find_with_env(&[("HOME", "/nonexistent")]), Ok(None));
         assert_eq!(find_with_env(&[]), Ok(None));
@@ -161,10 +140,7 @@ mod tests {
         let c = find_with_env(&[("AWS_SHARED_CREDENTIALS_FILE", path)])
             .expect("valid")
             .expect("found");
-        assert_eq!(
-            (c.access_key_id.as_str(), c.secret_access_key.as_str()),
-            ("id", "s=/+")
-        );
+        assert_eq!((c.key_id.as_str(), c.secret_key.as_str()), ("id", "s=/+"));
         assert!(!format!("{c:?}").contains("s=/+"));
         let e = find_with_env(&[
             ("AWS_SHARED_CREDENTIALS_FILE", path),

@@ -222,7 +222,7 @@ impl Upload {
     pub async fn abort(self) {
         match self.0 {
             UploadTarget::File(file) => drop(file),
-            UploadTarget::Bucket(upload) => upload.abort().await,
+            UploadTarget::Bucket(mut upload) => upload.abort().await,
         }
     }
 }

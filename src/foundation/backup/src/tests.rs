@@ -12,6 +12,7 @@ use kontiki_listener::{HttpListener, HttpRequest, HttpTransport};
 use parking_lot::Mutex;
 
 const KEY_ID: &str = "TESTKEYID";
+const CHECKSUM: &str = "x-amz-checksum-sha256";
 
 #[derive(Default)]
 struct FakeS3 {
@@ -20,6 +21,9 @@ struct FakeS3 {
     /// The number of remaining injected failures, by kind of request.
     failures: Mutex<BTreeMap<&'static str, u32>>,
     unsigned_requests: Mutex<u32>,
+    /// Whether an upload has to have a checksum, as with Object Lock, or else must not have one.
+    demands_checksum: Mutex<bool>,
+    refused_uploads: Mutex<u32>,
 }
 
 impl FakeS3 {
@@ -51,6 +55,12 @@ impl FakeS3 {
                 StatusCode::FORBIDDEN,
                 "<Error><Code>AccessDenied</Code></Error>",
             );
+        }
+        let checksum = head.headers.get(CHECKSUM);
+        if head.method == Method::PUT && checksum.is_some() != *self.demands_checksum.lock() {
+            *self.refused_uploads.lock() += 1;
+            let error = "<Error><Code>InvalidRequest</Code></Error>";
+            return xml_response(StatusCode::BAD_REQUEST, error);
         }
         let path = head
             .uri
@@ -102,7 +112,11 @@ impl FakeS3 {
                     .get_mut(id)
                     .expect("an upload")
                     .insert(part, body);
-                etag_response()
+                let mut response = etag_response();
+                if let Some(checksum) = checksum {
+                    response.headers_mut().insert(CHECKSUM, checksum.clone());
+                }
+                response
             }
             (Method::POST, Some(id)) => {
                 if self.consume_injected_failure("complete") {
@@ -112,6 +126,10 @@ impl FakeS3 {
                     );
                 }
                 let parts = self.uploads.lock().remove(id).expect("an upload");
+                let listed = String::from_utf8_lossy(&body)
+                    .matches("<ChecksumSHA256>")
+                    .count();
+                assert_eq!(listed == parts.len(), *self.demands_checksum.lock());
                 let whole: Vec<u8> = parts.into_values().flatten().collect();
                 self.objects.lock().insert(path, whole.into());
                 xml_response(
@@ -355,6 +373,35 @@ async fn a_bucket_holds_snapshots() {
     std::fs::remove_file(&file).expect("removed");
     let none = open("s3://bucket").expect_err("no credentials");
     assert!(none.to_string().contains("AWS_ACCESS_KEY_ID"), "{none}");
+}
+
+#[tokio::test]
+async fn uploads_have_a_checksum_only_if_the_bucket_demands_one() {
+    let s3 = Arc::new(FakeS3::default());
+    let credentials = tempfile::NamedTempFile::new().expect("a file");
+    let profile = std::env::var("AWS_PROFILE").unwrap_or("default".into());
+    let text = format!("[{profile}]\naws_access_key_id={KEY_ID}\naws_secret_access_key=secret\n");
+    std::fs::write(&credentials, text).expect("written");
+    let options = BucketOptions {
+        endpoint: Some(serve(s3.clone()).await),
+        credentials_file: Some(credentials.path().into()),
+        ..BucketOptions::default()
+    };
+    let destination = BackupDestination::open("s3://bucket", &options).expect("valid");
+    let (small, large) = (vec![1; 10], vec![2; 17 << 20]);
+    for (second, demands_checksum, content, refusals) in [
+        (1, true, &small, 1),
+        (2, true, &small, 1),
+        (3, false, &small, 2),
+        (4, true, &large, 3),
+    ] {
+        *s3.demands_checksum.lock() = demands_checksum;
+        let name = snapshot_name_at(second);
+        put(&destination, &name, content).await.expect("written");
+        assert!(s3.objects.lock()[&name.to_string()] == *content);
+        assert_eq!(*s3.refused_uploads.lock(), refusals);
+    }
+    assert!(s3.uploads.lock().is_empty(), "parts are left");
 }
 
 #[tokio::test]
