@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEFT_ANNOTATION;
-use kontiki_api::{Reason, model};
+use kontiki_api::{ApiError, Reason, model};
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind, if_exists};
 
@@ -119,9 +119,7 @@ pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result
             }
             return Err(DrainError::Timeout { pods, seconds });
         }
-        for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
-            evict(client, pod).await?;
-        }
+        evict_all(client, &pods).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -140,9 +138,7 @@ pub async fn evict_pods(
     pods.retain(|p| {
         filter(p) == DrainFilter::Evict || is_leaving && filter(p) == DrainFilter::Unmanaged
     });
-    for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
-        evict(client, pod).await?;
-    }
+    evict_all(client, &pods).await?;
     Ok(names(pods.iter()))
 }
 
@@ -158,6 +154,18 @@ pub async fn pods_of(client: &Client, node: &str) -> Result<Vec<Pod>, CallError>
     client.list(known::pods(), params).await
 }
 
+/// A pod whose eviction is refused, as one with two disruption budgets, does not keep the others.
+async fn evict_all(client: &Client, pods: &[Pod]) -> Result<(), CallError> {
+    let mut result = Ok(());
+    for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
+        match evict(client, pod).await {
+            Err(e @ CallError::Unavailable { .. }) => return Err(e),
+            evicted => result = result.and(evicted),
+        }
+    }
+    result
+}
+
 async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
     let metadata = &pod.metadata;
     let eviction = model!(policy_v1::Eviction, {
@@ -169,15 +177,15 @@ async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
     let evicted = client.create_subresource(known::pods(), key, "eviction", &eviction);
     match evicted.await {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
-        // A PodDisruptionBudget currently blocks the eviction.
-        Err(e)
-            if e.api_error()
-                .is_some_and(|r| r.reason() == Reason::TooManyRequests) =>
-        {
-            Ok(())
-        }
+        Err(CallError::Refused(e)) if is_postponed(&e) => Ok(()),
         other => other.map(drop),
     }
+}
+
+/// Whether a PodDisruptionBudget blocks the eviction for now, or the pod goes with its namespace.
+fn is_postponed(error: &ApiError) -> bool {
+    let mut causes = error.0.causes.iter();
+    error.reason() == Reason::TooManyRequests || causes.any(|c| c.reason == "NamespaceTerminating")
 }
 
 /// Asks the masters to delete the Node, and returns whether they have within `timeout`. They keep a
@@ -291,7 +299,7 @@ mod tests {
     async fn evictions_blocked_by_a_budget_are_retried_until_the_timeout() {
         let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
         api.fail_when(|r| {
-            let busy = || kontiki_api::ApiError::new(Reason::TooManyRequests, "a budget");
+            let busy = || ApiError::new(Reason::TooManyRequests, "a budget");
             (r.subresource == "eviction").then(|| CallError::Refused(busy()))
         });
         let e = drain(&client, "w1", options(5, false))
@@ -310,5 +318,35 @@ mod tests {
         drain(&client, "w1", options(5, true))
             .await
             .expect("forced");
+    }
+
+    #[tokio::test]
+    async fn a_pod_of_a_terminating_namespace_is_waited_for() {
+        let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
+        api.fail_when(|r| {
+            let mut error = ApiError::new(Reason::Forbidden, "the namespace is being terminated");
+            error.0.causes.push(kontiki_api::Cause {
+                reason: "NamespaceTerminating".into(),
+                message: String::new(),
+                field: "metadata.namespace".into(),
+            });
+            (r.subresource == "eviction").then_some(CallError::Refused(error))
+        });
+        let left = evict_pods(&client, "w1", false).await;
+        assert_eq!(left.expect("it is no error"), "ns/a");
+    }
+
+    #[tokio::test]
+    async fn a_refused_eviction_does_not_keep_the_other_pods() {
+        let (api, client) = cluster(&["a", "b"].map(|name| pod(name, Some("ReplicaSet"))));
+        api.fail_when(|r| {
+            let error = || CallError::Refused(ApiError::internal("it has two budgets"));
+            (r.subresource == "eviction").then(error)
+        });
+        let error = evict_pods(&client, "w1", false).await.expect_err("refused");
+        assert!(error.to_string().contains("two budgets"), "{error}");
+        let requests = api.requests();
+        let evictions = requests.iter().filter(|r| r.subresource == "eviction");
+        assert_eq!(evictions.count(), 2);
     }
 }
