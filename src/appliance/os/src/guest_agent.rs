@@ -5,13 +5,14 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_base::Tasks;
+use kontiki_base::files::ignore_not_found;
 use kontiki_host::Links;
 use kontiki_host::filesystem::MountedFilesystem;
 use kontiki_host::links::NetlinkLinks;
@@ -97,7 +98,7 @@ fn serve(port: &Path, guest: impl Guest) -> io::Result<()> {
             port.write_all(&agent.receive(&chunk[..length]))
         });
         match served {
-            Err(e) if e.kind() != io::ErrorKind::Interrupted => break e,
+            Err(e) if e.kind() != ErrorKind::Interrupted => break e,
             _ => {}
         }
     };
@@ -325,22 +326,29 @@ impl<G: Guest> Agent<G> {
     /// Later mounts come first, as they may be stored on earlier ones.
     fn freeze(&mut self) -> Result<usize> {
         let mounts = self.guest.mounts()?;
-        let mount_points = freezable(&mounts);
-        for mount_point in mount_points.iter().rev() {
-            if let Err(e) = self.guest.set_frozen(mount_point, true) {
-                self.thaw()?;
-                return Err(e).with_context(|| format!("cannot freeze {}", mount_point.display()));
+        let mut frozen = 0;
+        for mount_point in freezable(&mounts).into_iter().rev() {
+            match self.guest.set_frozen(mount_point, true) {
+                Ok(()) => frozen += 1,
+                // A pod has ended; or the file system is frozen already, as under another name of
+                // its device, which `qemu-ga` accepts too.
+                Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ResourceBusy) => {}
+                Err(e) => {
+                    self.thaw()?;
+                    let context = format!("cannot freeze {}", mount_point.display());
+                    return Err(e).context(context);
+                }
             }
         }
         self.is_frozen = true;
-        Ok(mount_points.len())
+        Ok(frozen)
     }
 
     /// Thaws all, also those that an earlier process has frozen, and those after one that fails.
     fn thaw(&mut self) -> Result<usize> {
         let mounts = self.guest.mounts()?;
         let thawed = freezable(&mounts).into_iter().map(|mount_point| {
-            let result = self.guest.set_frozen(mount_point, false);
+            let result = ignore_not_found(self.guest.set_frozen(mount_point, false));
             result.with_context(|| format!("cannot thaw {}", mount_point.display()))
         });
         let thawed = Vec::from_iter(thawed);
@@ -381,7 +389,8 @@ mod tests {
     #[derive(Default)]
     struct FakeGuest {
         events: RefCell<Vec<String>>,
-        busy_mount_point: &'static str,
+        /// The error of a freeze of `/var`.
+        error: Option<ErrorKind>,
     }
 
     impl Guest for FakeGuest {
@@ -403,8 +412,11 @@ mod tests {
         }
 
         fn set_frozen(&self, mount_point: &Path, is_frozen: bool) -> io::Result<()> {
-            if is_frozen && mount_point == Path::new(self.busy_mount_point) {
-                return Err(io::ErrorKind::ResourceBusy.into());
+            if let Some(error) = self.error
+                && is_frozen
+                && mount_point == Path::new("/var")
+            {
+                return Err(error.into());
             }
             let verb = if is_frozen { "freeze" } else { "thaw" };
             self.events
@@ -478,7 +490,7 @@ mod tests {
     #[test]
     fn a_freeze_that_fails_leaves_nothing_frozen() {
         let mut agent = Agent::new(FakeGuest {
-            busy_mount_point: "/var",
+            error: Some(ErrorKind::Other),
             ..FakeGuest::default()
         });
         assert!(!call(&mut agent, "guest-fsfreeze-freeze")["error"].is_null());
@@ -488,5 +500,17 @@ mod tests {
         );
         let want = "freeze /var/iscsi, thaw /var, thaw /var/iscsi";
         assert_eq!(agent.guest.events.borrow().join(", "), want);
+    }
+
+    #[test]
+    fn a_file_system_that_is_frozen_already_or_gone_does_not_fail_a_backup() {
+        for error in [ErrorKind::ResourceBusy, ErrorKind::NotFound] {
+            let mut agent = Agent::new(FakeGuest {
+                error: Some(error),
+                ..FakeGuest::default()
+            });
+            let response = call(&mut agent, "guest-fsfreeze-freeze");
+            assert_eq!(response, json!({"return": 1}), "{error}");
+        }
     }
 }
