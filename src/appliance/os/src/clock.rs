@@ -1,16 +1,20 @@
 //! Synchronises the machine's clock with SNTP (RFC 4330): certificates are not valid on a machine
 //! whose clock is far off.
 
+use std::io;
 use std::net::{Ipv6Addr, UdpSocket};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kontiki_base::{Backoff, Tasks};
-use rsntp::{AsyncSntpClient, Config};
+use rsntp::{AsyncSntpClient, Config, KissCode, ProtocolError, SynchronizationError};
 use rustix::time::{ClockId, Timespec, clock_settime};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_INITIAL: Duration = Duration::from_secs(1);
+/// With its jitter it stays above the 15 seconds that RFC 4330 demands between requests.
+const RETRY_INITIAL: Duration = Duration::from_secs(20);
+/// The longest pause for a server that keeps sending a kiss-of-death.
+const KISS_PAUSE_MAX: Duration = Duration::from_hours(4);
 /// The interval between synchronisations, and the longest delay between retries.
 const SYNC_INTERVAL: Duration = Duration::from_secs(600);
 /// Smaller offsets are not corrected: every correction is a jump.
@@ -29,8 +33,10 @@ enum Offset {
 /// before it was switched off. That time serves until a time server responds.
 pub fn resume_from(file: &str) {
     let written = std::fs::metadata(file).and_then(|file| file.modified());
-    if let Some(behind) = time_behind(SystemTime::now(), written.ok()) {
-        step_clock(Offset::ServerAhead(behind), file);
+    if let Some(behind) = time_behind(SystemTime::now(), written.ok())
+        && let Err(error) = step_clock(Offset::ServerAhead(behind), file)
+    {
+        tracing::error!(%error, ?behind, "cannot set the clock");
     }
 }
 
@@ -41,70 +47,115 @@ fn time_behind(now: SystemTime, written: Option<SystemTime>) -> Option<Duration>
     resumed.duration_since(now).ok().filter(|_| now < earliest)
 }
 
-/// Synchronises the clock periodically while `tasks` run, with the first server that responds.
-pub fn keep_synced(servers: Vec<String>, tasks: &Tasks) {
+/// Sets the clock by the first server that responds, and keeps it synchronised while `tasks` run.
+pub async fn start(servers: Vec<String>, tasks: &Tasks) {
     if servers.is_empty() {
         return;
     }
-    let token = tasks.token().clone();
-    tasks.spawn_restarting("clock", move || {
-        let (servers, token) = (servers.clone(), token.clone());
-        async move {
-            let mut retry = Backoff::new(RETRY_INITIAL, SYNC_INTERVAL);
-            while !token.is_cancelled() {
-                let wait = if sync(&servers).await {
-                    retry.reset();
-                    SYNC_INTERVAL
-                } else {
-                    retry.next_delay()
-                };
-                token.run_until_cancelled(tokio::time::sleep(wait)).await;
-            }
+    let mut client = TimeClient::new(servers);
+    let mut delay = client.sync().await;
+    tasks.spawn_until_cancelled("clock", async move {
+        loop {
+            sleep(delay).await;
+            delay = client.sync().await;
         }
     });
 }
 
-/// Sets the clock by the first server that responds. Returns whether one did.
-pub async fn sync(servers: &[String]) -> bool {
-    for server in servers {
-        match query(server).await {
-            Ok(offset) => {
-                step_clock(offset, server);
-                return true;
-            }
-            Err(e) => tracing::debug!(server, error = %e, "a time server does not respond"),
-        }
-    }
-    tracing::warn!(
-        servers = servers.join(", "),
-        "no time server responds; the clock is not changed"
-    );
-    false
+struct TimeServer {
+    name: String,
+    /// The end of the pause after a kiss-of-death.
+    not_before: Instant,
+    pauses: Backoff,
 }
 
-fn step_clock(offset: Offset, server: &str) {
-    let (now, off) = (SystemTime::now(), format!("{offset:?}"));
+struct TimeClient {
+    servers: Vec<TimeServer>,
+    retry: Backoff,
+    was_synchronised: bool,
+}
+
+impl TimeClient {
+    fn new(servers: Vec<String>) -> TimeClient {
+        let server = |name| TimeServer {
+            name,
+            not_before: Instant::now(),
+            pauses: Backoff::new(SYNC_INTERVAL * 2, KISS_PAUSE_MAX),
+        };
+        TimeClient {
+            servers: servers.into_iter().map(server).collect(),
+            retry: Backoff::new(RETRY_INITIAL, SYNC_INTERVAL),
+            was_synchronised: false,
+        }
+    }
+
+    /// Returns the delay before the next call.
+    async fn sync(&mut self) -> Duration {
+        let Some((offset, server)) = self.measure(Instant::now()).await else {
+            let servers = Vec::from_iter(self.servers.iter().map(|server| server.name.as_str()));
+            tracing::warn!(
+                servers = servers.join(", "),
+                "no time server responds; the clock is not changed"
+            );
+            return self.retry.next_delay();
+        };
+        // A step clears the kernel's status, so that comes second.
+        let corrected = step_clock(offset, &server)
+            .and_then(|()| kontiki_host::clock::mark_synchronised(OFFSET_MIN));
+        match &corrected {
+            Ok(()) if self.was_synchronised => {}
+            Ok(()) => tracing::info!(server, "the clock is synchronised"),
+            Err(error) => tracing::error!(%error, ?offset, "cannot set the clock"),
+        }
+        self.was_synchronised = corrected.is_ok();
+        self.retry.reset();
+        SYNC_INTERVAL
+    }
+
+    /// The offset to the first server that responds, and its name.
+    async fn measure(&mut self, now: Instant) -> Option<(Offset, String)> {
+        for server in self.servers.iter_mut().filter(|s| s.not_before <= now) {
+            match query(&server.name).await {
+                Ok(offset) => {
+                    server.pauses.reset();
+                    return Some((offset, server.name.clone()));
+                }
+                Err(SynchronizationError::ProtocolError(ProtocolError::KissODeath(
+                    code @ (KissCode::RateExceeded | KissCode::AccessDenied),
+                ))) => {
+                    let pause = server.pauses.next_delay();
+                    server.not_before = now + pause;
+                    tracing::warn!(server = server.name, ?code, ?pause, "a time server refuses");
+                }
+                Err(error) => {
+                    tracing::debug!(server = server.name, %error, "a time server does not respond");
+                }
+            }
+        }
+        None
+    }
+}
+
+fn step_clock(offset: Offset, source: &str) -> io::Result<()> {
+    let now = SystemTime::now();
     let corrected = match offset {
         Offset::ServerAhead(d) if d >= OFFSET_MIN => now.checked_add(d),
         Offset::ServerBehind(d) if d >= OFFSET_MIN => now.checked_sub(d),
-        _ => return,
+        _ => return Ok(()),
     };
     let since_epoch = corrected.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
-    let Some(since_epoch) = since_epoch else {
-        return;
-    };
+    let since_epoch = since_epoch.ok_or(io::ErrorKind::InvalidInput)?;
     let time = Timespec {
         tv_sec: since_epoch.as_secs().try_into().unwrap_or(i64::MAX),
         tv_nsec: since_epoch.subsec_nanos().into(),
     };
-    match clock_settime(ClockId::Realtime, time) {
-        Ok(()) => tracing::info!(server, off, "corrected the clock"),
-        Err(e) => tracing::error!(error = %e, off, "cannot set the clock"),
-    }
+    clock_settime(ClockId::Realtime, time)?;
+    tracing::info!(source, ?offset, "corrected the clock");
+    Ok(())
 }
 
 /// Queries a server. `server` is a name or an address, with port 123 by default.
-async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send + Sync>> {
+async fn query(server: &str) -> Result<Offset, SynchronizationError> {
     // An IPv6 socket reaches servers of both families. The kernel has no IPv6 sockets after
     // `ipv6.disable=1`.
     let mut config = Config::default();
@@ -113,9 +164,9 @@ async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send 
     }
     let client = AsyncSntpClient::with_config(config);
     // The client's own timeout does not include the resolution of the name.
-    let response = timeout(RESPONSE_TIMEOUT, client.synchronize(server)).await??;
-    let offset = response.clock_offset();
-    let distance = offset.abs_as_std_duration()?;
+    let response = timeout(RESPONSE_TIMEOUT, client.synchronize(server)).await;
+    let offset = response.map_err(io::Error::from)??.clock_offset();
+    let distance = offset.abs_as_std_duration().map_err(io::Error::other)?;
     Ok(if offset.signum() < 0 {
         Offset::ServerBehind(distance)
     } else {
@@ -162,18 +213,46 @@ mod tests {
     async fn query_fake_server_at(address: &str, seconds: u64, stratum: u8) -> Option<Offset> {
         let socket = UdpSocket::bind(address).await.expect("a port");
         let address = socket.local_addr().expect("bound").to_string();
-        let serve = async {
-            let mut request = [0; 48];
-            let (_, client) = socket.recv_from(&mut request).await.expect("a request");
-            let mut response = [0; 48];
-            (response[0], response[1]) = (0b00_100_100, stratum);
-            response[24..32].copy_from_slice(&request[40..]);
-            let time = ((seconds + EPOCH_OFFSET_SECONDS) << 32).to_be_bytes();
-            response[32..40].copy_from_slice(&time);
-            response[40..].copy_from_slice(&time);
-            socket.send_to(&response, client).await.expect("sent");
-        };
+        let serve = respond(&socket, seconds, stratum, *b"INIT");
         tokio::join!(query(&address), serve).0.ok()
+    }
+
+    /// With the stratum 0, the reference is the code of a kiss-of-death.
+    async fn respond(socket: &UdpSocket, seconds: u64, stratum: u8, reference: [u8; 4]) {
+        let mut request = [0; 48];
+        let (_, client) = socket.recv_from(&mut request).await.expect("a request");
+        let mut response = [0; 48];
+        (response[0], response[1]) = (0b00_100_100, stratum);
+        response[12..16].copy_from_slice(&reference);
+        response[24..32].copy_from_slice(&request[40..]);
+        let time = ((seconds + EPOCH_OFFSET_SECONDS) << 32).to_be_bytes();
+        response[32..40].copy_from_slice(&time);
+        response[40..].copy_from_slice(&time);
+        socket.send_to(&response, client).await.expect("sent");
+    }
+
+    #[tokio::test]
+    async fn a_server_is_left_alone_after_a_kiss_of_death() {
+        for (code, is_left_alone) in [(b"RATE", true), (b"DENY", true), (b"INIT", false)] {
+            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+            let address = socket.local_addr().expect("bound").to_string();
+            let mut client = TimeClient::new(vec![address]);
+            let start = Instant::now();
+            let kiss = respond(&socket, now_seconds(), 0, *code);
+            assert_eq!(tokio::join!(client.measure(start), kiss).0, None);
+            let mut asks_after = async |delay| {
+                let serve = async {
+                    respond(&socket, now_seconds(), 2, [0; 4]).await;
+                    std::future::pending().await
+                };
+                tokio::select! {
+                    measured = client.measure(start + delay) => measured.is_some(),
+                    never = serve => never,
+                }
+            };
+            assert_eq!(asks_after(SYNC_INTERVAL).await, !is_left_alone);
+            assert!(asks_after(KISS_PAUSE_MAX).await);
+        }
     }
 
     #[tokio::test]
