@@ -9,10 +9,9 @@ use http::header::HOST;
 use http_body_util::{BodyExt, Limited};
 use kontiki_config::Cloud;
 use kontiki_http::ExternalClient;
-use kontiki_machine::metadata::{self, Instance, MetadataService};
+use kontiki_machine::metadata::{Instance, MetadataClient, MetadataService};
 use object_store::client::{HttpRequest, HttpRequestBody};
 use tokio::sync::OnceCell;
-use tokio::task::spawn_blocking;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -54,7 +53,7 @@ pub(crate) trait Transport: Send + Sync + 'static {
 }
 
 pub(crate) struct Network {
-    service: &'static MetadataService,
+    metadata: MetadataClient,
     instance: OnceCell<Instance>,
     client: ExternalClient<HttpRequestBody>,
     api_url: Option<String>,
@@ -63,7 +62,7 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn new(cloud: Cloud, api_url: Option<String>) -> Network {
         Network {
-            service: MetadataService::of(cloud),
+            metadata: MetadataClient::new(MetadataService::of(cloud)),
             instance: OnceCell::new(),
             client: ExternalClient::new(None),
             api_url,
@@ -74,16 +73,12 @@ impl Network {
 #[async_trait]
 impl Transport for Network {
     async fn instance(&self) -> Result<Instance, CloudError> {
-        let service = self.service;
-        let fetch =
-            || async { spawn_blocking(|| service.fetch_instance(metadata::connect)).await? };
+        let fetch = || self.metadata.fetch_instance();
         Ok(self.instance.get_or_try_init(fetch).await?.clone())
     }
 
     async fn metadata(&self, path: &str) -> Result<String, CloudError> {
-        let (service, path) = (self.service, path.to_owned());
-        let value = spawn_blocking(move || service.fetch(metadata::connect, &path)).await;
-        Ok(value.map_err(io::Error::from)??)
+        Ok(self.metadata.fetch(path).await?)
     }
 
     async fn send(&self, mut request: HttpRequest) -> Result<(StatusCode, String), CloudError> {

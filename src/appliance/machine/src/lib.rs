@@ -5,8 +5,8 @@
 //! that a machine could start with), [`LaunchSpec::of`] (the command line, environment and files of
 //! the process), [`release`].
 //!
-//! Invariants: apart from [`metadata::connect`] this crate does not access the machine; files are
-//! read through [`sources::VolumeFiles`]. Messages and logs never contain secrets.
+//! Invariants: apart from [`metadata::MetadataClient`] this crate does not access the machine;
+//! files are read through [`sources::VolumeFiles`]. Messages and logs never contain secrets.
 
 // The boot loader's entries on a machine's disk.
 pub mod boot_entry;

@@ -122,6 +122,23 @@ pub struct ConfigCandidate {
     pub host_name: Option<String>,
 }
 
+impl ConfigCandidate {
+    /// Whether it is user data for cloud-init, such as hypervisors attach by default: its first line
+    /// has one of that program's formats, and it does not name the kind of a machine config.
+    pub fn is_for_cloud_init(&self) -> bool {
+        const STARTS: [&str; 6] = [
+            "#cloud-",
+            "#!",
+            "#include",
+            "## template:",
+            "Content-Type:",
+            "MIME-Version:",
+        ];
+        let text = String::from_utf8_lossy(self.text.trim_ascii_start());
+        STARTS.iter().any(|start| text.starts_with(start)) && !text.contains("MachineConfig")
+    }
+}
+
 impl fmt::Debug for ConfigCandidate {
     /// Omits the text, which contains secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -146,7 +163,7 @@ pub enum SourceError {
     /// No source has a document.
     #[error(
         "there is no machine config: provide one as user data (a volume labelled cidata or config-2, or the cloud's metadata), as kontiki.yaml \
-         on the ESP, or with kontiki.config= on the kernel's command line"
+         on the ESP, or with kontiki.config= on the kernel's command line. A volume for cloud-init is ignored"
     )]
     NotFound,
     /// A source cannot be read.

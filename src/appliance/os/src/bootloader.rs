@@ -55,13 +55,6 @@ pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether the firmware boots only signed programs.
-fn has_secure_boot() -> bool {
-    const VARIABLE: &str =
-        "/sys/firmware/efi/efivars/SecureBoot-8be4df61-93ca-11d2-aa0d-00e098032b8c";
-    fs::read(VARIABLE).is_ok_and(|value| value.last() == Some(&1))
-}
-
 /// The headers of a unified kernel image.
 fn read_headers(kernel: &Path) -> io::Result<Vec<u8>> {
     let mut headers = Vec::new();
@@ -74,6 +67,9 @@ fn read_headers(kernel: &Path) -> io::Result<Vec<u8>> {
 /// the machine has to reboot into its previous version. Never returns if there is no trial.
 pub async fn supervise_trial_boot(console: &Console) {
     let entries = BootEntries::open();
+    if let Err(error) = &entries {
+        tracing::error!(%error, "cannot read the ESP: a version on trial is not committed");
+    }
     let is_trial = matches!(&entries, Ok(Some(entries)) if entries.is_trial());
     drop(entries);
     if !is_trial {

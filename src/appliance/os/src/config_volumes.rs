@@ -46,7 +46,12 @@ pub fn read(is_read: impl Fn(ConfigSource) -> bool) -> Result<Vec<ConfigCandidat
         mount(&device, MOUNT_POINT, file_system, flags, None).map_err(|e| read_error(e.into()))?;
         let config = sources::read_volume(source, &MountedVolume(MOUNT_POINT.into()));
         unmount(MOUNT_POINT, UnmountFlags::DETACH).map_err(|e| read_error(e.into()))?;
-        found.extend(config?);
+        match config? {
+            Some(foreign) if foreign.is_for_cloud_init() => {
+                tracing::debug!(device = %device.display(), "ignoring user data for cloud-init");
+            }
+            config => found.extend(config),
+        }
     }
     Ok(found)
 }

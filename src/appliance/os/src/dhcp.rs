@@ -296,9 +296,6 @@ fn without_unused_options(packet: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[cfg(test)]
-mod dnsmasq_tests;
-
-#[cfg(test)]
 mod tests {
     use dhcproto::Encoder;
 

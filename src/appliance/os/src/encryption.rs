@@ -64,7 +64,7 @@ pub enum EncryptionError {
     #[error("cannot store the key")]
     File(#[from] kontiki_pki::Error),
     /// The TPM or a new disk cannot be used.
-    #[error("cannot set up the encryption")]
+    #[error("cannot use the TPM, or set up the encryption")]
     Io(#[from] io::Error),
 }
 

@@ -20,7 +20,7 @@ use kontiki_config::machine::{MachineConfig, NetworkConfig, TimeConfig};
 use kontiki_host::links::NetlinkLinks;
 use kontiki_host::sysctl::{ProcSys, Sysctls};
 use kontiki_host::{Links, Mac};
-use kontiki_machine::metadata;
+use kontiki_machine::metadata::MetadataClient;
 use kontiki_machine::sources::{self, ConfigCandidate, ResolvedConfig, SourceError};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
@@ -30,7 +30,7 @@ use crate::console::{Console, MachineStatus};
 use crate::network::{LinkStatuses, NetworkManager};
 use crate::pid1::{self, PowerAction};
 use crate::{
-    bootloader, clock, config_files, config_store, config_volumes, daemons, encryption,
+    bootloader, clock, cloud, config_files, config_store, config_volumes, daemons, encryption,
     guest_agent, identity, installer, kernel_modules, power_button, state_disk, tpm, watchdog,
 };
 pub use machine_api::ImageNode;
@@ -78,6 +78,7 @@ async fn run_worker(node: Arc<dyn ImageNode>) -> Result<()> {
             "some hardware may not work"
         );
     }
+    cloud::configure_kernel();
     watchdog::feed(&tasks);
     daemons::start_udev(&tasks);
     let (api, mut actions) = MachineApi::new(console.clone(), node.clone());
@@ -248,11 +249,7 @@ async fn start(
     sysctls?;
     files?;
     disks?;
-    let servers = time_servers(&config, &link_statuses);
-    if !servers.is_empty() {
-        clock::sync(&servers).await;
-        clock::keep_synced(servers, tasks);
-    }
+    clock::start(time_servers(&config, &link_statuses), tasks).await;
     console.update(|s| {
         s.health = "starting the node".into();
         s.error = None;
@@ -294,7 +291,7 @@ async fn wait_for_config(
     let why = match found {
         Ok(config) => return Ok(config),
         Err(e) => match cached_config(e).await {
-            Err(e) if is_not_found(&e) && installer::has_esp() && detect_cloud().is_none() => e,
+            Err(e) if is_not_found(&e) && installer::has_esp() && cloud::detect().is_none() => e,
             cached => return cached,
         },
     };
@@ -337,7 +334,7 @@ async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
 /// of the cloud.
 async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedConfig> {
     let command_line = std::fs::read_to_string("/proc/cmdline")?;
-    let cloud = detect_cloud();
+    let cloud = cloud::detect();
     let comes_first = move |source| cloud.is_none_or(|cloud| cloud.is_outranked_by(source));
     let candidates = tokio::task::spawn_blocking(move || config_volumes::read(comes_first));
     let found = sources::resolve(&command_line, candidates.await??);
@@ -348,7 +345,7 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     let temporary = tasks.child();
     let network = NetworkManager::start(&NetworkConfig::default(), None, links, &temporary).await?;
     network.wait_for_address().await?;
-    let candidate = tokio::task::spawn_blocking(|| service.fetch_config(metadata::connect)).await?;
+    let candidate = MetadataClient::new(service).fetch_config().await;
     temporary.stop().await;
     let candidate: Option<ConfigCandidate> = candidate
         .with_context(|| format!("{} does not provide the machine config", service.cloud))?;
@@ -357,14 +354,6 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
         None => tokio::task::spawn_blocking(config_volumes::read_all).await??,
     };
     Ok(sources::resolve(&command_line, candidates)?)
-}
-
-fn detect_cloud() -> Option<&'static metadata::MetadataService> {
-    let firmware = |name| {
-        let text = std::fs::read_to_string(format!("/sys/class/dmi/id/{name}"));
-        text.unwrap_or_default().trim().to_owned()
-    };
-    metadata::detect(&firmware("sys_vendor"), &firmware("product_name"))
 }
 
 fn node_name(config: &MachineConfig) -> Option<&str> {

@@ -12,6 +12,7 @@
 pub mod api;
 pub mod bootloader;
 pub mod clock;
+mod cloud;
 // Writes the files that the machine config lists, and generated options and keys.
 pub mod config_files;
 // Keeps a copy of the machine config, for boots at which its source is not available.

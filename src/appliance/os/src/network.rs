@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_base::HasIpFamily;
 use kontiki_base::{Tasks, error_chain};
+use kontiki_config::Cloud;
 use kontiki_config::machine::{BondMode, LinkConfig, NetworkConfig};
 use kontiki_host::{KernelRoute, LinkError, Links, Mac};
+use kontiki_machine::metadata;
 use tokio::sync::watch;
 
+use crate::cloud;
 use crate::dhcp::{DhcpClient, DhcpLease};
 
 mod resolv_conf;
@@ -20,7 +24,8 @@ mod resolv_conf;
 /// The metric of the first link's default route. It is the lowest, so that the first link is
 /// preferred.
 const FIRST_LINK_METRIC: u32 = 100;
-const ADDRESS_TIMEOUT: std::time::Duration = std::time::Duration::from_mins(1);
+const ADDRESS_TIMEOUT: Duration = Duration::from_mins(1);
+const CARD_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The links of the machine config cannot be configured.
 #[derive(Debug, thiserror::Error)]
@@ -95,6 +100,7 @@ impl NetworkManager {
                 link: link.0.clone(),
                 metric: FIRST_LINK_METRIC + u32::try_from(i).unwrap_or_default(),
                 mtu_bytes: link_config.mtu,
+                pins_metadata_route: cloud::is(Cloud::Hetzner),
                 links: links.clone(),
                 status: status.clone(),
             };
@@ -115,6 +121,26 @@ impl NetworkManager {
         resolv_conf::keep_updated(config.clone(), status.subscribe(), tasks);
         let first_mac = present.first().map_or_default(|(_, mac)| *mac);
         Ok(NetworkManager { status, first_mac })
+    }
+
+    /// Runs DHCP on all cards while `tasks` run, and returns once one has an address. Until then it
+    /// also finds cards that appear.
+    ///
+    /// # Errors
+    /// The kernel refuses a change.
+    pub async fn connect_any(
+        links: &Arc<dyn Links>,
+        tasks: &Tasks,
+    ) -> Result<NetworkManager, NetworkError> {
+        loop {
+            let (config, attempt) = (NetworkConfig::default(), tasks.child());
+            let network = NetworkManager::start(&config, None, links, &attempt).await?;
+            if network.wait_for_address().await.is_ok() {
+                return Ok(network);
+            }
+            attempt.stop().await;
+            tokio::time::sleep(CARD_POLL_INTERVAL).await;
+        }
     }
 
     /// The MAC address of the first link; zeros if there is none.
@@ -238,6 +264,9 @@ struct LinkManager {
     metric: u32,
     /// The MTU of the machine config, which takes precedence over the MTU of a lease.
     mtu_bytes: Option<u32>,
+    /// Whether the metadata service is reached through the default gateway, whatever the lease of
+    /// another link says. Hetzner's private networks have offered a route that leads nowhere.
+    pins_metadata_route: bool,
     links: Arc<dyn Links>,
     status: Arc<watch::Sender<LinkStatuses>>,
 }
@@ -256,8 +285,8 @@ impl LinkManager {
                 continue;
             }
             let metric = route.metric.unwrap_or(self.metric);
-            self.ensure_route(to, gateway, metric, &link_config.addresses)
-                .await?;
+            let route = self.route(to, gateway, metric, &link_config.addresses);
+            self.links.ensure_route(&route).await?;
         }
         let addresses = link_config.addresses.clone();
         self.status.send_modify(|statuses| {
@@ -266,29 +295,37 @@ impl LinkManager {
         Ok(())
     }
 
-    async fn ensure_route(
-        &self,
-        to: IpNet,
-        gateway: IpAddr,
-        metric: u32,
-        addresses: &[IpNet],
-    ) -> Result<(), LinkError> {
+    fn route(&self, to: IpNet, gateway: IpAddr, metric: u32, addresses: &[IpNet]) -> KernelRoute {
         let gateway = Some(gateway).filter(|g| !g.is_unspecified());
         let is_on_link = |g: IpAddr| {
             let is_link_local = g.is_ipv6() && g.family().link_local().contains(&g);
             is_link_local || addresses.iter().any(|a| a.contains(&g))
         };
-        self.links
-            .ensure_route(&KernelRoute {
-                destination: to,
-                link: self.link.clone(),
-                gateway,
-                // Some clouds assign addresses with a /32 prefix.
-                onlink: gateway.is_some_and(|g| !is_on_link(g)),
-                metric,
-                ..KernelRoute::default()
-            })
-            .await
+        KernelRoute {
+            destination: to,
+            link: self.link.clone(),
+            gateway,
+            // Some clouds assign addresses with a /32 prefix.
+            onlink: gateway.is_some_and(|g| !is_on_link(g)),
+            metric,
+            ..KernelRoute::default()
+        }
+    }
+
+    fn routes_of(&self, lease: &DhcpLease) -> Vec<KernelRoute> {
+        let addresses = [lease.address.into()];
+        let mut routes = Vec::new();
+        for (to, gateway) in &lease.routes {
+            let route = |to, metric| self.route(to, (*gateway).into(), metric, &addresses);
+            // The kernel refuses a destination with bits beyond its prefix.
+            routes.push(route(to.trunc().into(), self.metric));
+            if self.pins_metadata_route && to.prefix_len() == 0 {
+                // It is below the metrics of all leases, and keeps the order of the links.
+                let metric = self.metric - FIRST_LINK_METRIC + 1;
+                routes.push(route(IpAddr::from(metadata::ADDRESS).into(), metric));
+            }
+        }
+        routes
     }
 
     /// Requests and renews a lease until the link fails. If the server stops responding the address
@@ -332,12 +369,23 @@ impl LinkManager {
             let old = old.address.into();
             self.links.remove_address(&self.link, old).await?;
         }
+        // An option that the kernel refuses does not cost the machine its address.
+        let warn = |error: LinkError| {
+            let error = error_chain(&error);
+            tracing::warn!(link = self.link, error, "a DHCP option is ignored");
+        };
         let mtu_bytes = self.mtu_bytes.or(lease.mtu_bytes);
-        self.links.ensure_up(&self.link, mtu_bytes).await?;
+        let mtu_set = self.links.ensure_up(&self.link, mtu_bytes).await;
+        mtu_set.unwrap_or_else(warn);
         self.links.ensure_address(&self.link, address).await?;
-        for (to, gateway) in &lease.routes {
-            self.ensure_route((*to).into(), (*gateway).into(), self.metric, &[address])
-                .await?;
+        let routes = self.routes_of(lease);
+        for old in previous.map_or_default(|lease| self.routes_of(lease)) {
+            if !routes.contains(&old) {
+                self.links.remove_route(&old).await.unwrap_or_else(warn);
+            }
+        }
+        for route in &routes {
+            self.links.ensure_route(route).await.unwrap_or_else(warn);
         }
         let v4 = |all: &[Ipv4Addr]| all.iter().copied().map(IpAddr::V4).collect();
         self.status.send_modify(|all| {
@@ -355,5 +403,7 @@ impl LinkManager {
     }
 }
 
+#[cfg(test)]
+mod dhcp_tests;
 #[cfg(test)]
 mod tests;

@@ -130,8 +130,13 @@ pub(crate) fn root_device() -> Option<PathBuf> {
 /// Finds the device of a partition by its name in the partition table. If the machine runs from a
 /// disk, no other counts: that of another node may be attached.
 pub(crate) fn find_by_name(name: &str) -> Option<PathBuf> {
-    let root = root_device().filter(|root| name_of(root).is_some());
-    let dir = root.map_or("/sys/class/block".into(), |root| root.join(".."));
+    find_beside(root_device(), Path::new("/sys/class/block"), name)
+}
+
+/// `root` and `all_devices` are directories in sysfs.
+fn find_beside(root: Option<PathBuf>, all_devices: &Path, name: &str) -> Option<PathBuf> {
+    let root = root.filter(|root| name_of(root).is_some());
+    let dir = root.map_or(all_devices.into(), |root| root.join(".."));
     let mut devices = fs::read_dir(dir).ok()?.flatten();
     let device = devices.find(|d| name_of(&d.path()).as_deref() == Some(name))?;
     Some(Path::new("/dev").join(device.file_name()))
@@ -180,5 +185,28 @@ mod tests {
             checked.status.success() && text.contains("No errors"),
             "{checked:?}"
         );
+    }
+
+    #[test]
+    fn the_partitions_of_another_nodes_disk_are_not_found() {
+        let sysfs = tempfile::tempdir().expect("a directory");
+        let all = sysfs.path().join("class");
+        fs::create_dir(&all).expect("made");
+        for (disk, device, name) in [
+            ("vda", "vda1", "esp"),
+            ("vda", "vda4", "state"),
+            ("vdb", "vdb2", "root-a"),
+            ("vdb", "vdb4", "state"),
+        ] {
+            let dir = sysfs.path().join(disk).join(device);
+            fs::create_dir_all(&dir).expect("made");
+            fs::write(dir.join("uevent"), format!("PARTNAME={name}\n")).expect("written");
+            std::os::unix::fs::symlink(dir, all.join(device)).expect("linked");
+        }
+        let find = |root: &str, name| find_beside(Some(all.join(root)), &all, name);
+        assert_eq!(find("vdb2", "state"), Some("/dev/vdb4".into()));
+        assert_eq!(find("vdb2", "esp"), None);
+        // A machine that boots from the network has no disk of its own.
+        assert_eq!(find("loop0", "esp"), Some("/dev/vda1".into()));
     }
 }

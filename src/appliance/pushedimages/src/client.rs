@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
@@ -15,12 +16,15 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
+use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::StreamReader;
 
 use crate::archive::NAME_ANNOTATION;
 use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus, platform};
 
 const PATH: &str = "/kontiki/v1/images";
+/// How long a download may make no progress. Pings notice only a master that is gone.
+const SILENCE_MAX: Duration = Duration::from_mins(1);
 const TAR_BLOCK_BYTES: usize = 512;
 
 /// A client for the images of a cluster. An error has the answer of the master, or says that none
@@ -164,7 +168,7 @@ impl ImageClient {
     ) -> io::Result<impl AsyncRead + Unpin + use<>> {
         let path = format!("{PATH}/blobs/{}?offset={offset}", blob.digest);
         let chunks = self.0.get_stream(&path).await.map_err(io::Error::other)?;
-        Ok(StreamReader::new(chunks))
+        Ok(StreamReader::new(stall_limited(chunks)))
     }
 
     pub(crate) async fn call<T: DeserializeOwned>(
@@ -183,6 +187,17 @@ impl ImageClient {
     }
 }
 
+fn stall_limited(
+    chunks: impl Stream<Item = io::Result<Bytes>>,
+) -> impl Stream<Item = io::Result<Bytes>> + Unpin {
+    let silence = |_| {
+        let why = format!("the master has sent nothing for {SILENCE_MAX:?}");
+        io::Error::new(io::ErrorKind::TimedOut, why)
+    };
+    let chunks = chunks.timeout(SILENCE_MAX);
+    Box::pin(chunks.map(move |chunk| chunk.map_err(silence)?))
+}
+
 fn name_path(name: &str) -> String {
     format!("/name?name={}", percent_encode(name))
 }
@@ -196,4 +211,21 @@ pub(crate) fn empty_chunks(blob: &Blob) -> impl Iterator<Item = (u64, Vec<u8>)> 
             vec![0; CHUNK_BYTES.min(blob.size - offset) as usize],
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_may_be_slow_but_not_silent() {
+        let slow = tokio_stream::iter(0..10).map(|_| Ok(Bytes::from_static(b"x")));
+        let chunks = slow
+            .throttle(SILENCE_MAX / 2)
+            .chain(tokio_stream::pending());
+        let (mut reader, mut content) = (StreamReader::new(stall_limited(chunks)), Vec::new());
+        let read = tokio::time::timeout(SILENCE_MAX * 60, reader.read_to_end(&mut content)).await;
+        let error = read.expect("it ends").expect_err("it stalls");
+        assert_eq!((error.kind(), content.len()), (io::ErrorKind::TimedOut, 10));
+    }
 }

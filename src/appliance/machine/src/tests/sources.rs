@@ -211,3 +211,21 @@ fn an_unreadable_file_of_a_mounted_volume_is_an_error() {
     let e = read_volume(ConfigSource::NoCloud, &files).expect_err("a directory");
     assert_eq!(e.to_string(), "cannot read user-data on the volume cidata");
 }
+
+#[test]
+fn user_data_of_cloud_init_is_told_from_a_machine_config() {
+    for (text, is_foreign) in [
+        ("#cloud-config\nhostname: vm-7\n", true),
+        ("\n#!/bin/sh\ntrue\n", true),
+        ("Content-Type: multipart/mixed; boundary=b\n", true),
+        ("#cloud-config\nkind: MachineConfig\n", false),
+        ("# A comment\nkind: MachineKonfig\n", false),
+    ] {
+        let candidate = ConfigCandidate {
+            source: ConfigSource::NoCloud,
+            text: text.into(),
+            host_name: None,
+        };
+        assert_eq!(candidate.is_for_cloud_init(), is_foreign, "{text}");
+    }
+}

@@ -13,7 +13,7 @@ use tokio::fs::File;
 use tokio::io::AsyncWriteExt;
 
 use super::BootEntries;
-use crate::partitions;
+use crate::{partitions, tpm};
 
 /// An upgrade was refused or failed.
 #[derive(Debug, thiserror::Error)]
@@ -113,7 +113,7 @@ impl OsUpgrade {
         let slot = self.entries.running_slot.other();
         let headers = super::read_headers(&self.entries.esp.join(slot.kernel_path()));
         let headers = PeHeaders::parse(&headers.map_err(write_error(KERNEL_FILE))?);
-        if super::has_secure_boot() && !headers.is_some_and(|headers| headers.is_signed) {
+        if tpm::has_secure_boot() && !headers.is_some_and(|headers| headers.is_signed) {
             return Err(UpgradeError::NotSigned);
         }
         self.entries.schedule_trial().map_err(write_error(ENTRY))

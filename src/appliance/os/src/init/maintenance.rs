@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use kontiki_base::Tasks;
-use kontiki_config::machine::{InitConfig, MachineConfig, NetworkConfig};
+use kontiki_config::machine::{InitConfig, MachineConfig};
 use kontiki_host::Links;
 use kontiki_machine::check;
 use kontiki_machine::sources::{self, ConfigCandidate, ConfigSource};
@@ -75,7 +75,6 @@ impl Maintenance {
         links: &Arc<dyn Links>,
         tasks: &Tasks,
     ) -> Result<Infallible> {
-        let network = NetworkManager::start(&NetworkConfig::default(), None, links, tasks).await?;
         let code = SetupCode::random()?;
         let (ca_pem, identity) = code.credentials(api::EMERGENCY_GROUP)?;
         let served = api::serve(&identity, &ca_pem, self.clone(), tasks).await;
@@ -85,6 +84,7 @@ impl Maintenance {
             s.error = Some(format!("{why:#}"));
             s.setup_code = Some(code);
         });
+        let network = NetworkManager::connect_any(links, tasks).await?;
         let mut changes = network.watch();
         loop {
             let addresses = super::addresses(&changes.borrow_and_update());

@@ -67,6 +67,7 @@ async fn static_addresses_and_routes_are_set() {
         link: "eth0".into(),
         metric: FIRST_LINK_METRIC,
         mtu_bytes: None,
+        pins_metadata_route: false,
         links: host.links.clone(),
         status: Arc::new(status),
     };
@@ -112,6 +113,7 @@ async fn the_mtu_of_the_config_takes_precedence_over_a_lease() {
             link: "eth0".into(),
             metric: FIRST_LINK_METRIC,
             mtu_bytes,
+            pins_metadata_route: false,
             links: host.links.clone(),
             status: Arc::new(watch::Sender::new(LinkStatuses::new())),
         };
