@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use crate::connector::Connector;
 use crate::proxies::{Proxies, is_https};
+use crate::redirect::redirect_target;
 use crate::stall::{SILENCE_MAX, StallLimited, silence};
 
 const REDIRECTS_MAX: usize = 5;
@@ -81,13 +82,7 @@ impl ExternalClient<String> {
             let Some(location) = location.filter(|_| response.status().is_redirection()) else {
                 return Ok(response.map(StallLimited::from));
             };
-            let (mut next, before) = (
-                location.to_str()?.parse::<Uri>()?.into_parts(),
-                uri.into_parts(),
-            );
-            next.scheme = next.scheme.or(before.scheme);
-            next.authority = next.authority.or(before.authority);
-            uri = Uri::from_parts(next)?;
+            uri = redirect_target(&uri, location)?;
         }
         Err("there are too many redirects".into())
     }

@@ -5,6 +5,7 @@
 //!   `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
 //! - [`Connector`] connects to a URL, for a client with a pool of its own.
 //! - [`Connection`] starts TLS and HTTP/1.1 on a route that the caller has chosen.
+//! - [`redirect_target`] resolves a redirect, for a client with its own rules for following one.
 //!
 //! Invariants: only [`ExternalClient`] and [`Connector::external`] use a proxy, and never for this
 //! machine or the cloud's metadata service. No error has the login of a proxy. Callers limit the
@@ -14,6 +15,7 @@ mod client;
 mod connection;
 mod connector;
 mod proxies;
+mod redirect;
 mod stall;
 #[cfg(test)]
 mod tests;
@@ -22,4 +24,5 @@ pub use client::ExternalClient;
 pub use connection::Connection;
 pub use connector::{ConnectError, Connector};
 pub use proxies::{InvalidProxy, is_loopback};
+pub use redirect::redirect_target;
 pub use stall::StallLimited;

@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use kontiki_api::ObjectReader;
 use kontiki_base::Tasks;
 use kontiki_cost::Mutex;
-use kontiki_http::{Connector, is_loopback};
+use kontiki_http::{Connector, is_loopback, redirect_target};
 use kontiki_model::admissionregistration_v1::WebhookClientConfig;
 use kontiki_model::{Field, List};
 use rustls::ClientConfig;
@@ -193,10 +193,12 @@ impl WebhookEndpoint {
         let target = format!("{}?timeout={seconds}s", self.path);
         let exchange = async {
             let mut response = self.exchange(client, objects, &tls, &target, post).await?;
+            let mut target = target.clone();
             for _ in 0..REDIRECTS_MAX {
-                let Some(target) = self.redirect_target(&response) else {
+                let Some(next) = self.redirect_within_server(&target, &response) else {
                     break;
                 };
+                target = next;
                 response = self.exchange(client, objects, &tls, &target, post).await?;
             }
             Ok(response)
@@ -226,13 +228,12 @@ impl WebhookEndpoint {
     /// The path and query of a redirect that keeps the method and the server. Web frameworks send
     /// one for a path whose trailing slash is missing. With other servers, a webhook could send
     /// requests to any address that a master can reach.
-    fn redirect_target(&self, response: &Response<Bytes>) -> Option<String> {
-        let location = Uri::try_from(response.headers().get(LOCATION)?.as_bytes()).ok()?;
+    fn redirect_within_server(&self, target: &str, response: &Response<Bytes>) -> Option<String> {
+        let location = response.headers().get(LOCATION)?;
+        let base = format!("https://{}{target}", self.authority).parse().ok()?;
+        let location = redirect_target(&base, location).ok()?;
         let own = self.authority.trim_end_matches(":443");
-        let is_same_server = match location.authority() {
-            Some(other) => other.as_str().trim_end_matches(":443") == own,
-            None => !location.path().starts_with("//"),
-        };
+        let is_same_server = location.authority()?.as_str().trim_end_matches(":443") == own;
         let target = location.path_and_query()?;
         (matches!(response.status().as_u16(), 307 | 308) && is_same_server)
             .then(|| target.to_string())

@@ -1,10 +1,11 @@
 //! Sends the HTTP request of a probe or hook, and follows redirects to the same host.
 
 use bytes::Bytes;
+use http::HeaderValue;
 use http::response::Parts;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
-use kontiki_http::Connection;
+use kontiki_http::{Connection, redirect_target};
 
 use kontiki_api::core_v1::URIScheme;
 
@@ -28,74 +29,34 @@ struct ProbeLocation<'a> {
 }
 
 impl<'a> ProbeLocation<'a> {
-    /// Resolves the `Location` header of a redirect (RFC 3986, section 5.2). Returns `None` if it
-    /// names another host.
-    fn follow(&self, header: &str) -> Result<Option<ProbeLocation<'a>>, String> {
-        let reference = header
-            .split('#')
-            .next()
-            .unwrap_or_default()
-            .replace(' ', "%20");
-        let mut next = self.clone();
-        let base = self.path.split('?').next().unwrap_or_default();
-        let has_scheme = reference
-            .split(['/', '?'])
-            .next()
-            .is_some_and(|first| first.contains(':'));
-        let path = if has_scheme || reference.starts_with("//") {
-            let scheme = match (has_scheme, self.is_https) {
-                (true, _) => "",
-                (false, true) => "https:",
-                (false, false) => "http:",
-            };
-            let url = format!("{scheme}{reference}").parse::<http::Uri>();
-            let url =
-                url.map_err(|e| format!("failed to parse Location header {header:?}: {e}"))?;
-            if url.host().map(|host| host.trim_matches(['[', ']'])) != Some(self.host) {
-                return Ok(None);
-            }
-            next.is_https = match url.scheme_str() {
-                Some("https") => true,
-                Some("http") => false,
-                _ => return Err(format!("unsupported protocol scheme in {header:?}")),
-            };
-            next.port = url
-                .port_u16()
-                .unwrap_or(if next.is_https { 443 } else { 80 });
-            next.keeps_host_header &= !has_scheme;
-            url.query().map_or_else(
-                || url.path().to_owned(),
-                |query| format!("{}?{query}", url.path()),
-            )
-        } else if reference.is_empty() {
-            self.path.clone()
-        } else if reference.starts_with('/') {
-            reference
-        } else if reference.starts_with('?') {
-            format!("{base}{reference}")
-        } else {
-            let directory = base.rsplit_once('/').map_or("", |(directory, _)| directory);
-            format!("{directory}/{reference}")
-        };
-        next.path = without_dot_segments(&path);
-        Ok(Some(next))
-    }
-}
-
-fn without_dot_segments(target: &str) -> String {
-    let (path, query) = target.split_at(target.find('?').unwrap_or(target.len()));
-    let mut segments = Vec::new();
-    for segment in path.split('/').skip(1) {
-        match segment {
-            "." => {}
-            ".." => segments.truncate(segments.len().saturating_sub(1)),
-            _ => segments.push(segment),
+    /// The target of a redirect; `None` if it is on another host.
+    fn follow(&self, header: &HeaderValue) -> Result<Option<ProbeLocation<'a>>, String> {
+        let scheme = if self.is_https { "https" } else { "http" };
+        let base = format!(
+            "{scheme}://{}{}",
+            authority(self.host, self.port),
+            self.path
+        );
+        let url = base.parse().and_then(|base| redirect_target(&base, header));
+        let url = url.map_err(|e| format!("failed to parse Location header {header:?}: {e}"))?;
+        if url.host().map(|host| host.trim_matches(['[', ']'])) != Some(self.host) {
+            return Ok(None);
         }
+        let is_https = match url.scheme_str() {
+            Some("https") => true,
+            Some("http") => false,
+            _ => return Err(format!("unsupported protocol scheme in {header:?}")),
+        };
+        let mut segments = header.as_bytes().split(|byte| b"/?#".contains(byte));
+        let is_absolute = segments.next().is_some_and(|first| first.contains(&b':'));
+        Ok(Some(ProbeLocation {
+            is_https,
+            host: self.host,
+            port: url.port_u16().unwrap_or(if is_https { 443 } else { 80 }),
+            path: url.path_and_query().map_or_default(ToString::to_string),
+            keeps_host_header: self.keeps_host_header && !is_absolute,
+        }))
     }
-    if matches!(path.rsplit('/').next(), Some("." | "..")) {
-        segments.push("");
-    }
-    format!("/{}{query}", segments.join("/"))
 }
 
 /// Returns the status code and the body of the last response. A redirect to another host is such a
@@ -118,7 +79,7 @@ pub(super) async fn status_after_redirects(
         let status = head.status.as_u16();
         let header = head.headers.get(http::header::LOCATION);
         let header = header.filter(|h| !h.is_empty() && matches!(status, 301..=303 | 307 | 308));
-        let next = header.map(|h| location.follow(&String::from_utf8_lossy(h.as_bytes())));
+        let next = header.map(|h| location.follow(h));
         match next.transpose()?.flatten() {
             Some(next) => location = next,
             None => return Ok((status, body)),
@@ -170,7 +131,11 @@ async fn send(
     connection: Connection,
     request: http::Request<Empty<Bytes>>,
 ) -> Result<(Parts, Bytes), String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(connection))
+    let (mut sender, connection) = hyper::client::conn::http1::Builder::new()
+        // Go's client accepts both.
+        .allow_spaces_after_header_name_in_responses(true)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .handshake(TokioIo::new(connection))
         .await
         .map_err(|e| e.to_string())?;
     let exchange = async {
@@ -220,13 +185,35 @@ mod tests {
             ("//[::1]:81/c?d", Some((81, "/c?d"))),
             ("http://example.com/", None),
         ] {
-            let next = base.follow(header).expect("valid");
+            let next = base
+                .follow(&HeaderValue::from_static(header))
+                .expect("valid");
             assert_eq!(
                 next.as_ref().map(|l| (l.port, l.path.as_str())),
                 expected,
                 "{header}"
             );
         }
-        assert!(base.follow("ftp://[::1]/").is_err());
+        assert!(
+            base.follow(&HeaderValue::from_static("ftp://[::1]/"))
+                .is_err()
+        );
+    }
+
+    #[tokio::test]
+    async fn headers_that_go_accepts_do_not_fail_a_probe() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+        for header in ["a : b", "a: b\r\n c"] {
+            let (near, mut far) = tokio::io::duplex(1024);
+            let server = async {
+                far.read_u8().await.expect("a request");
+                let response = format!("HTTP/1.1 204 X\r\n{header}\r\n\r\n");
+                far.write_all(response.as_bytes()).await.expect("sent");
+            };
+            let sent = send(Connection::new(near), http::Request::new(Empty::new()));
+            let (response, ()) = tokio::join!(sent, server);
+            assert_eq!(response.expect(header).0.status, 204);
+        }
     }
 }
