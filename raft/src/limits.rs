@@ -102,8 +102,13 @@ pub(crate) const PEER_PING_AFTER: Duration = Duration::from_millis(500);
 pub(crate) const PEER_PING_TIMEOUT: Duration = Duration::from_millis(500);
 /// Bytes of a message between members: the entries of an append, or a forwarded batch.
 pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 48 * 1024 * 1024;
-/// How long sending a snapshot may take.
-pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long the answer to a ping may take on the connection of a snapshot, where the ping waits
+/// behind a whole window of data.
+pub(crate) const SNAPSHOT_PING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the transfer of a snapshot may stand still. It has no limit as a whole.
+pub(crate) const SNAPSHOT_STALL_MAX: Duration = Duration::from_mins(2);
+/// How long the receiver of a whole snapshot may take to verify and install it.
+pub(crate) const SNAPSHOT_RESPONSE_TIMEOUT: Duration = Duration::from_mins(30);
 /// The maximum number of voters. More would make every write wait for more disks without benefit.
 pub(crate) const VOTERS_MAX: usize = 5;
 /// A learner that lags behind by at most this many entries may become a voter.

@@ -17,14 +17,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpTransport, call_grpc};
 use kontiki_pki::ca::public_key_pin_of_der;
 use kontiki_pki::tls::pinned_key_verifier;
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -39,7 +39,8 @@ use super::transport::{PeerCallError, PeerRequest, PeerResponse, PeerTarget, Pee
 use crate::consensus::type_config::Vote;
 use crate::datadir::MemberIdentity;
 use crate::limits::{
-    CONNECT_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_PING_AFTER, PEER_PING_TIMEOUT, SNAPSHOT_TIMEOUT,
+    CONNECT_TIMEOUT, PEER_MESSAGE_BYTES_MAX, PEER_PING_AFTER, PEER_PING_TIMEOUT,
+    SNAPSHOT_PING_TIMEOUT, SNAPSHOT_RESPONSE_TIMEOUT, SNAPSHOT_STALL_MAX,
 };
 use crate::platform::RuntimeThread;
 use crate::snapshot::{OutgoingSnapshot, SnapshotTransfers};
@@ -129,6 +130,7 @@ impl GrpcTransport {
     fn connect(
         &self,
         PeerEndpoint { address, key_pin }: &PeerEndpoint,
+        ping_timeout: Duration,
         extension: Duration,
     ) -> Result<PeerClient<Channel>, PeerCallError> {
         let invalid = |error: tonic::transport::Error| {
@@ -144,7 +146,7 @@ impl GrpcTransport {
             .map_err(invalid)?
             .connect_timeout(CONNECT_TIMEOUT.max(self.timing.base_timeout()) + extension)
             .http2_keep_alive_interval(PEER_PING_AFTER)
-            .keep_alive_timeout(PEER_PING_TIMEOUT + extension)
+            .keep_alive_timeout(ping_timeout + extension)
             .keep_alive_while_idle(true)
             .tcp_nodelay(true)
             .connect_lazy();
@@ -168,7 +170,7 @@ impl GrpcTransport {
             return Ok(connection.client.clone());
         }
         let extension = needed * 2;
-        let client = self.connect(&key.0, extension)?;
+        let client = self.connect(&key.0, PEER_PING_TIMEOUT, extension)?;
         let connection = Connection {
             client: client.clone(),
             extension,
@@ -238,7 +240,8 @@ impl PeerTransport for GrpcTransport {
         vote: Vote,
         snapshots: &SnapshotTransfers,
     ) -> Result<PeerResponse, PeerCallError> {
-        let mut client = self.connect(&self.endpoint(target), self.timing.extension())?;
+        let extension = self.timing.extension();
+        let mut client = self.connect(&self.endpoint(target), SNAPSHOT_PING_TIMEOUT, extension)?;
         let first = SnapshotPart {
             envelope: Some(self.envelope(target, codec::encode(&vote))),
             chunk: Bytes::new(),
@@ -249,16 +252,43 @@ impl PeerTransport for GrpcTransport {
                 chunk,
             }),
         );
-        let sent = tokio::time::timeout(SNAPSHOT_TIMEOUT, client.install_snapshot(parts)).await;
-        match sent {
-            Ok(Ok(response)) => decode(&response.into_inner().body),
-            Ok(Err(status)) => Err(call_error(target, &status)),
-            Err(_) => Err(PeerCallError::OutcomeUnknown(format!(
-                "{} has not accepted a snapshot within {SNAPSHOT_TIMEOUT:?}",
-                target.address
-            ))),
-        }
+        let (parts, stalled) = watch_for_stall(parts);
+        let sent = tokio::select! {
+            sent = client.install_snapshot(parts) => sent,
+            waited = stalled => {
+                let address = &target.address;
+                let reason = format!("a snapshot for {address} has made no progress for {waited:?}");
+                return Err(PeerCallError::OutcomeUnknown(reason));
+            }
+        };
+        let response = sent.map_err(|status| call_error(target, &status))?;
+        decode(&response.into_inner().body)
     }
+}
+
+/// Passes the parts of a snapshot on. The future completes, with the time that it has waited, when
+/// no further part is taken, or when the response to all of them is overdue.
+fn watch_for_stall<T>(
+    parts: impl Stream<Item = T>,
+) -> (impl Stream<Item = T>, impl Future<Output = Duration>) {
+    let (progress, mut taken) = watch::channel(());
+    // The sender is dropped when the stream ends.
+    let state = (Box::pin(parts), progress);
+    let parts = futures::stream::unfold(state, |(mut parts, progress)| async move {
+        let part = parts.next().await?;
+        progress.send_replace(());
+        Some((part, (parts, progress)))
+    });
+    let stalled = async move {
+        while let Ok(changed) = tokio::time::timeout(SNAPSHOT_STALL_MAX, taken.changed()).await {
+            if changed.is_err() {
+                tokio::time::sleep(SNAPSHOT_RESPONSE_TIMEOUT).await;
+                return SNAPSHOT_RESPONSE_TIMEOUT;
+            }
+        }
+        SNAPSHOT_STALL_MAX
+    };
+    (parts, stalled)
 }
 
 fn decode(body: &[u8]) -> Result<PeerResponse, PeerCallError> {

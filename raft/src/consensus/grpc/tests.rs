@@ -1,10 +1,13 @@
-//! Requests of a peer that has the key of the peer CA, as a removed master has.
+//! Requests of a peer that has the key of the peer CA, as a removed master has, and snapshots
+//! on slow links.
 
 use kontiki_pki::{Ca, CertificateProfile};
 use openraft::raft::AppendEntriesRequest;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::*;
 use crate::command::RaftCommand;
+use crate::storage::ColumnFamily;
 use crate::{Bootstrap, Member, RaftStore, Store, StoreConfig};
 
 fn config(ca: &Ca, dir: &tempfile::TempDir, name: &str) -> StoreConfig {
@@ -129,9 +132,101 @@ async fn another_key_at_the_address_of_a_member_gets_no_request() {
             key_pin,
         };
         let mut client = transport
-            .connect(&endpoint, Duration::from_secs(30))
+            .connect(&endpoint, PEER_PING_TIMEOUT, Duration::from_secs(30))
             .unwrap();
         let answer = client.call(transport.envelope(&target, codec::encode(&PeerRequest::Members)));
         assert_eq!(answer.await.is_ok(), is_served);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_snapshot_may_be_slow_but_not_stand_still() {
+    let pause = SNAPSHOT_STALL_MAX / 2;
+    for (taken, expected) in [(100, SNAPSHOT_STALL_MAX), (1000, SNAPSHOT_RESPONSE_TIMEOUT)] {
+        let (parts, stalled) = watch_for_stall(futures::stream::iter(0..200));
+        let mut parts = std::pin::pin!(parts);
+        let receive = parts.as_mut().take(taken);
+        let receive = receive.for_each(|_| tokio::time::sleep(pause));
+        let begun = tokio::time::Instant::now();
+        let ((), waited) = tokio::join!(receive, async { (stalled.await, begun.elapsed()) });
+        assert_eq!(waited.0, expected);
+        assert!(waited.1 >= pause * 99 + expected, "{waited:?}");
+    }
+}
+
+/// Reads a snapshot to its end.
+struct SnapshotSink;
+
+#[async_trait]
+impl Peer for SnapshotSink {
+    async fn call(&self, _: tonic::Request<Envelope>) -> Result<tonic::Response<Answer>, Status> {
+        Err(Status::unimplemented("only snapshots"))
+    }
+
+    async fn install_snapshot(
+        &self,
+        request: tonic::Request<Streaming<SnapshotPart>>,
+    ) -> Result<tonic::Response<Answer>, Status> {
+        let mut parts = request.into_inner();
+        while parts.message().await?.is_some() {}
+        Ok(response(&PeerResponse::Done))
+    }
+}
+
+/// Forwards one connection, with 5 Mbit/s towards the server.
+async fn slow_link(listener: TcpListener, server: SocketAddr) -> io::Result<()> {
+    let (mut from_client, mut to_client) = listener.accept().await?.0.into_split();
+    let (mut from_server, mut to_server) =
+        tokio::net::TcpStream::connect(server).await?.into_split();
+    let slow = async {
+        let mut buffer = vec![0; 16 << 10];
+        while let length @ 1.. = from_client.read(&mut buffer).await? {
+            to_server.write_all(&buffer[..length]).await?;
+            tokio::time::sleep(Duration::from_nanos(1600) * length as u32).await;
+        }
+        Ok(())
+    };
+    tokio::try_join!(slow, tokio::io::copy(&mut from_server, &mut to_client)).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_passes_a_link_on_which_pings_wait_behind_it() {
+    let (ca, dir) = (Ca::create("peers").unwrap(), tempfile::tempdir().unwrap());
+    let sender = config(&ca, &dir, "m1");
+    let (_state_dir, core) = StoreCore::temporary();
+    let mut batch = core.state.db.batch();
+    let value: Vec<u8> = rand::random_iter().take(2 << 20).collect();
+    batch.put(ColumnFamily::Current, "key", value);
+    core.state.db.write(batch).unwrap();
+
+    let identity = ca.issue(&CertificateProfile::peer("m2", &[])).unwrap();
+    let tls = kontiki_pki::tls::mutual_grpc_server(&identity, ca.cert_pem()).unwrap();
+    let server = HttpListener {
+        stream_window_bytes: PEER_WINDOW_BYTES,
+        ..HttpListener::new(HttpTransport::Tls(Arc::new(tls)))
+    };
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let link = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let target = PeerTarget {
+        id: 0,
+        address: link.local_addr().unwrap().to_string(),
+    };
+    let mut tasks = JoinSet::new();
+    tasks.spawn(slow_link(link, socket.local_addr().unwrap()).map(drop));
+    tasks.spawn(server.serve(socket, CancellationToken::new(), |peer| {
+        peer.set_authenticated();
+        let service = PeerServer::new(SnapshotSink);
+        move |request| call_grpc(&service, request)
+    }));
+
+    let peers = sender.peers.as_ref().unwrap();
+    let timing = Timing::new(&StoreConfig {
+        // It is also the time for the TLS handshake on a busy machine.
+        heartbeat: Duration::from_secs(10),
+        ..sender.clone()
+    });
+    let transport = GrpcTransport::new(core.identity.clone(), peers, Arc::new(timing));
+    let sent = transport.send_snapshot(&target, Vote::new(1, 1), &core.snapshots);
+    let sent = sent.await;
+    assert!(matches!(sent, Ok(PeerResponse::Done)), "{sent:?}");
 }
