@@ -105,7 +105,7 @@ impl KubeletServerFixture {
             config.listen = (TEST_HOST_IP, 0).into();
             config.root_dir = node.dir.path().to_owned();
             config.settings.pod_logs_dir = node.dir.path().join("logs");
-            config.log_bytes_max = LOG_BYTES_MAX;
+            config.settings.container_log_max_size.0 = LOG_BYTES_MAX.cast_signed();
             config.settings.cgroup_root.clone_from(&node.cgroup);
             config.cri_socket.clone_from(&node.containerd.socket);
             let sources = ServerSources {

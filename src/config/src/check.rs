@@ -20,6 +20,9 @@ const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
 const FENCING_TIMEOUT_BOUNDS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(600)];
 /// A new cluster alone needs some megabytes.
 const QUOTA_MIN: Size = Size(8 << 20);
+const CONTAINER_LOG_SIZE_MIN: Size = Size(1 << 10);
+const GATEWAY_IDLE_TIMEOUT_BOUNDS: [Duration; 2] =
+    [Duration::from_secs(1), Duration::from_hours(24)];
 
 /// `given` has the values without defaults.
 pub(crate) fn check(config: &Config, given: &Settings) -> Result<(), FieldErrors> {
@@ -168,6 +171,9 @@ fn check_network(config: &Config, given: &Settings, errors: &mut FieldErrors) {
             format!("needs {proxies}, the addresses of the load balancers"),
         );
     }
+    let idle = NetworkSettings::gateway_idle_timeout;
+    let bounds = GATEWAY_IDLE_TIMEOUT_BOUNDS.map(Some).into();
+    check_bounds((idle, &network.gateway_idle_timeout), bounds, errors);
     let (asn, peers) = (BgpSettings::asn, BgpSettings::peers);
     match (config.bgp.peers.is_empty(), config.bgp.asn) {
         (true, Some(_)) => errors.add(asn, format!("needs {peers}, the routers of this node")),
@@ -205,6 +211,8 @@ fn check_kubelet(kubelet: &KubeletSettings, errors: &mut FieldErrors) {
             format!("is higher than {high}"),
         );
     }
+    let log_size = (K::container_log_max_size, &kubelet.container_log_max_size);
+    check_bounds(log_size, (Some(CONTAINER_LOG_SIZE_MIN), None), errors);
     let shutdown_period = kubelet.shutdown_grace_period.unwrap_or_default();
     if kubelet.shutdown_grace_period_critical_pods > shutdown_period {
         errors.add(

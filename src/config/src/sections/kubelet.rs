@@ -99,6 +99,12 @@ crate::settings! {
         /// Directory of pod logs
         #[setting(Local, Reboot, set_by_image, shown_as("DIR"))]
         pub pod_logs_dir: PathBuf = "/var/log/pods",
+        /// Size at which the log of a container is rotated
+        #[setting(Machine, Restart)]
+        pub container_log_max_size: Size = "10Mi",
+        /// Number of log files of a container, with the current one
+        #[setting(Machine, Restart, range(2, 1000))]
+        pub container_log_max_files: u16 = "5",
         /// Directory with the manifests of static pods
         #[setting(Local, Restart, shown_as("DIR"),
             computed("static-pods in the configuration directory"))]

@@ -1,6 +1,7 @@
 //! Pods, Services, DNS, Ingresses and load balancers.
 
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_base::DualStack;
@@ -132,6 +133,10 @@ crate::settings! {
         /// Whether the trusted proxies name the client with the PROXY protocol instead
         #[setting(Machine, Restart, used_by(Workers))]
         pub gateway_proxy_protocol: bool = "false",
+        /// Time after which the gateway closes an idle connection of a client; longer than a load
+        /// balancer in front of it keeps one
+        #[setting(Machine, Restart, used_by(Workers))]
+        pub gateway_idle_timeout: Duration = "75s",
         /// Address range for Services of type LoadBalancer, or one of each family, on the nodes'
         /// link
         #[setting(Cluster, Restart, used_by(Masters),

@@ -92,10 +92,6 @@ pub struct KubeletConfig {
     pub tls: Arc<rustls::ServerConfig>,
     /// The version that the node reports.
     pub version: String,
-    /// The size at which a container's log is rotated.
-    pub log_bytes_max: u64,
-    /// The number of log files that are kept for each container, the current one included.
-    pub log_files_max: usize,
     /// The period in which the node's lease is renewed.
     pub lease_renew_interval: Duration,
 }
@@ -163,8 +159,6 @@ impl KubeletConfig {
                 kontiki_api::KubernetesVersion::newest(),
                 env!("CARGO_PKG_VERSION")
             ),
-            log_bytes_max: 10 << 20,
-            log_files_max: 5,
             lease_renew_interval: Duration::from_secs(10),
         }
     }

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use kontiki_base::{Tasks, error_chain};
+use tokio::time::Instant;
 
 use crate::config::KubeletConfig;
 use crate::pod::view::PodLister;
@@ -19,16 +20,13 @@ use crate::runtime::labels::{
 };
 use crate::runtime::logs::{links, pod_log_dir_name};
 
+mod pace;
 mod plan;
 
+use pace::{INTERVAL_MAX, Pace};
 use plan::{
     LogCommand, LogLimits, PodLogDir, RuntimeContainer, RuntimeContainers, may_have_commands, plan,
 };
-
-const INTERVAL: Duration = Duration::from_secs(10);
-/// The interval after a rotation, which keeps the files of a fast writer small. The names of
-/// rotated files have whole seconds.
-const INTERVAL_AFTER_ROTATION: Duration = Duration::from_secs(1);
 
 /// Scans the root directory of all logs. Entries that disappear during the scan are skipped.
 fn scan(root: &Path, now: SystemTime) -> io::Result<Vec<PodLogDir>> {
@@ -147,13 +145,14 @@ async fn rotate(runtime: &Runtime, path: &Path, container_id: String) -> io::Res
     Ok(())
 }
 
-/// Executes a command. Returns whether it has succeeded.
-async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) -> bool {
+async fn execute(runtime: &Runtime, root: &Path, command: LogCommand, pace: &mut Pace) {
     let (path, result) = match command {
         LogCommand::Rotate { path, container_id } => {
-            let path = root.join(path);
-            let result = rotate(runtime, &path, container_id).await;
-            (path, result)
+            let result = rotate(runtime, &root.join(&path), container_id).await;
+            if result.is_ok() {
+                pace.record_rotation(&path);
+            }
+            (root.join(path), result)
         }
         LogCommand::Remove { file } => {
             let path = root.join(file);
@@ -171,7 +170,6 @@ async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) -> bool {
     {
         tracing::warn!(path = %path.display(), error = error_chain(e), "cannot rotate or remove a log");
     }
-    result.is_ok()
 }
 
 /// Runs one pass. Returns the time until the next one.
@@ -180,6 +178,7 @@ async fn rotate_all(
     limits: LogLimits,
     runtime: &Runtime,
     pods: &dyn PodLister,
+    pace: &mut Pace,
 ) -> Result<Duration, RuntimeError> {
     let scan_root = root.to_owned();
     let scanned = tokio::task::spawn_blocking(move || {
@@ -191,23 +190,20 @@ async fn rotate_all(
         Ok(Ok(dirs)) => dirs,
         Ok(Err(e)) => {
             tracing::warn!(dir = %root.display(), error = %e, "cannot list the logs");
-            return Ok(INTERVAL);
+            return Ok(INTERVAL_MAX);
         }
-        Err(_) => return Ok(INTERVAL),
+        Err(_) => return Ok(INTERVAL_MAX),
     };
+    let interval = pace.observe(&dirs, limits.bytes_max, Instant::now());
     // The pods are listed after the directories, so that the directories of new pods are not
     // mistaken for orphans.
     let uids = uids(pods);
     if !may_have_commands(&dirs, uids.as_ref(), limits) {
-        return Ok(INTERVAL);
+        return Ok(interval);
     }
     let (containers, sandboxes) = list_runtime(runtime).await?;
-    let mut interval = INTERVAL;
     for command in plan(&dirs, &containers, &sandboxes, uids.as_ref(), limits) {
-        let is_rotation = matches!(command, LogCommand::Rotate { .. });
-        if execute(runtime, root, command).await && is_rotation {
-            interval = INTERVAL_AFTER_ROTATION;
-        }
+        execute(runtime, root, command, pace).await;
     }
     Ok(interval)
 }
@@ -235,14 +231,15 @@ pub fn start_rotation(
         tasks.token().clone(),
     );
     let limits = LogLimits {
-        bytes_max: config.log_bytes_max,
-        files_max: config.log_files_max,
+        bytes_max: config.settings.container_log_max_size.0.unsigned_abs(),
+        files_max: config.settings.container_log_max_files.into(),
     };
     tasks.spawn_restarting("container logs", move || {
         let (root, runtime, pods, token) =
             (root.clone(), runtime.clone(), pods.clone(), token.clone());
         async move {
-            let mut interval = INTERVAL;
+            let mut interval = INTERVAL_MAX;
+            let mut pace = Pace::default();
             let mut is_linked = false;
             loop {
                 tokio::select! {
@@ -250,10 +247,10 @@ pub fn start_rotation(
                     () = tokio::time::sleep(interval) => {}
                 }
                 is_linked = is_linked || link_all(&root, &runtime).await.is_ok();
-                let rotated = rotate_all(&root, limits, &runtime, &*pods).await;
+                let rotated = rotate_all(&root, limits, &runtime, &*pods, &mut pace).await;
                 interval = rotated.unwrap_or_else(|e| {
                     tracing::debug!(error = error_chain(&e), "cannot rotate logs, will retry");
-                    INTERVAL
+                    INTERVAL_MAX
                 });
             }
         }
@@ -336,9 +333,15 @@ mod tests {
             files_max: 2,
         };
         let runtime = Runtime::new(Path::new("/nonexistent.sock"));
-        rotate_all(&root, limits, &runtime, &NodePods::default())
-            .await
-            .expect("without logs the runtime is not needed");
+        rotate_all(
+            &root,
+            limits,
+            &runtime,
+            &NodePods::default(),
+            &mut Pace::default(),
+        )
+        .await
+        .expect("without logs the runtime is not needed");
         assert!(!link.is_symlink());
     }
 }

@@ -54,6 +54,23 @@ pub(super) struct LogLimits {
     pub(super) files_max: usize,
 }
 
+impl LogLimits {
+    /// How many rotated files are removed, given their sizes from the oldest to the newest. The
+    /// files of a fast writer are too large, so fewer of them are kept.
+    fn excess(self, sizes: &[u64]) -> usize {
+        // The limit includes the current file.
+        let kept_max = self.files_max.saturating_sub(1);
+        let bytes_max = self.bytes_max.saturating_mul(kept_max as u64);
+        let mut newer_bytes = 0;
+        let kept = sizes.iter().rev().take(kept_max).take_while(|bytes| {
+            let is_needed = newer_bytes < bytes_max;
+            newer_bytes += **bytes;
+            is_needed
+        });
+        sizes.len() - kept.count()
+    }
+}
+
 /// Parses a log file name (`2.log`, `2.log.20261120-100000`) into the container's attempt and
 /// whether the file is rotated.
 pub(super) fn parse_file_name(file: &str) -> Option<(u32, bool)> {
@@ -87,7 +104,10 @@ fn exceeds_limits_or_has_restarted(files: &ContainerFiles, limits: LogLimits) ->
         .keys()
         .filter_map(|name| Some(parse_file_name(name)?.0));
     let first = attempts.next();
-    files.len() > limits.files_max
+    let rotated = files
+        .iter()
+        .filter(|(name, _)| matches!(parse_file_name(name), Some((_, true))));
+    limits.excess(&Vec::from_iter(rotated.map(|(_, bytes)| *bytes))) > 0
         || current
             .map(|(_, bytes)| *bytes)
             .any(|bytes| bytes >= limits.bytes_max)
@@ -142,7 +162,7 @@ fn plan_container(
 ) {
     let newest = containers.iter().map(|k| k.attempt).max();
     let mut rotated: BTreeMap<u32, Vec<&String>> = BTreeMap::new();
-    let mut rotating = HashSet::new();
+    let mut rotating = HashMap::new();
     for (file, bytes) in files {
         let Some((attempt, is_rotated)) = parse_file_name(file) else {
             continue;
@@ -156,21 +176,20 @@ fn plan_container(
         } else if is_rotated {
             rotated.entry(attempt).or_default().push(file);
         } else if let Some(c) = container.filter(|c| c.is_running && *bytes >= limits.bytes_max) {
-            rotating.insert(attempt);
+            rotating.insert(attempt, *bytes);
             commands.push(LogCommand::Rotate {
                 path: dir.join(file),
                 container_id: c.id.clone(),
             });
         }
     }
-    for (attempt, files) in rotated {
-        // The limit includes the current file and the file that is being rotated now.
-        let kept = limits
-            .files_max
-            .saturating_sub(1 + usize::from(rotating.contains(&attempt)));
-        let excess = files.len().saturating_sub(kept);
+    for (attempt, names) in rotated {
+        let sizes = names.iter().map(|name| &files[*name]);
+        // The file that is being rotated now is the newest one.
+        let sizes = Vec::from_iter(sizes.chain(rotating.get(&attempt)).copied());
+        let excess = limits.excess(&sizes).min(names.len());
         commands.extend(
-            files[..excess]
+            names[..excess]
                 .iter()
                 .map(|f| LogCommand::Remove { file: dir.join(f) }),
         );
@@ -347,5 +366,21 @@ mod tests {
         assert!(is_needed("n_p_u", &[("0.log", 100)]));
         assert!(is_needed("n_p_u", &[("0.log", 1), ("1.log", 1)]));
         assert!(is_needed("n_p_gone", &[]));
+    }
+
+    #[test]
+    fn files_beyond_the_size_of_all_are_removed() {
+        let files = [
+            ("1.log", 5),
+            ("1.log.20260101-000000", 900),
+            ("1.log.20260102-000000", 900),
+        ];
+        let dirs = [dir("n_p_u", 1, &files)];
+        assert!(may_have_commands(&dirs, None, LIMITS));
+        let containers = runtime_containers("n_p_u", &[(1, true)]);
+        assert_eq!(
+            plan(&dirs, &containers, &uids(&[]), None, LIMITS),
+            [remove("n_p_u/c/1.log.20260101-000000")]
+        );
     }
 }
