@@ -82,6 +82,7 @@ pub(super) fn start(
             ranges: config.network.gateway_trusted_proxies.clone(),
             use_proxy_protocol: config.network.gateway_proxy_protocol,
         });
+    options.idle_timeout = Some(config.network.gateway_idle_timeout);
     if config.network.gateway == GatewayMode::Log {
         options = options.with_access_log();
     }

@@ -51,6 +51,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kontiki_base::connections::ConnectionsPerClient;
 use kontiki_base::{CancellationToken, Metrics, Tasks};
@@ -62,7 +63,10 @@ use crate::config::{HostKey, ProxyListener, SocketPort};
 use backends::{Backends, SharedBackend, WeightedChoice};
 use changes::ProxyConfigChange;
 use hosts::{HostTable, ProxyVirtualHost};
-use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_REQUESTS_MAX};
+use limits::{
+    CLIENT_IDLE_TIMEOUT_DEFAULT, CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT,
+    MIRRORED_REQUESTS_MAX,
+};
 use server_tls::ServerTls;
 use stats::GatewayStats;
 pub use trusted_proxies::TrustedProxies;
@@ -84,6 +88,7 @@ struct ProxyState {
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
+    client_idle_timeout: RwLock<Duration>,
     stats: Arc<GatewayStats>,
     tasks: Tasks,
     /// One permit per open connection.
@@ -110,6 +115,7 @@ impl Proxy {
             backends: Backends::default(),
             tls: ServerTls::new(),
             trusted_proxies,
+            client_idle_timeout: RwLock::new(CLIENT_IDLE_TIMEOUT_DEFAULT),
             stats: Arc::new(GatewayStats::new(access_log)),
             tasks: tasks.clone(),
             connection_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
@@ -133,6 +139,11 @@ impl Proxy {
             changed_hosts: Mutex::default(),
             listeners: Mutex::default(),
         }
+    }
+
+    /// Sets the time after which the connections that are accepted from now on close when idle.
+    pub(crate) fn set_client_idle_timeout(&self, timeout: Duration) {
+        *self.shared.client_idle_timeout.write() = timeout;
     }
 
     /// The metrics.

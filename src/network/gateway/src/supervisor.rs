@@ -49,6 +49,8 @@ pub struct GatewayProxyOptions {
     pub run_dir: PathBuf,
     /// Where the process serves its metrics.
     pub metrics_address: Option<SocketAddr>,
+    /// The time after which it closes an idle connection of a client; `None` for its default.
+    pub idle_timeout: Option<Duration>,
 }
 
 impl GatewayProxyOptions {
@@ -62,6 +64,7 @@ impl GatewayProxyOptions {
             command,
             run_dir: run_dir.to_owned(),
             metrics_address: None,
+            idle_timeout: None,
         }
     }
 

@@ -6,6 +6,7 @@ use std::io::{Error, ErrorKind, IoSlice, IoSliceMut, Result, Write};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rustix::net::{
@@ -30,6 +31,8 @@ pub(crate) enum ControlMessage {
     Change(ProxyConfigChange),
     /// Activates all changes. The process confirms with a newline.
     Commit,
+    /// Sets the idle timeout of clients.
+    IdleTimeout(Duration),
     /// Serves metrics on the accompanying socket.
     ServeMetrics,
     /// Asks for the observations of a source of routes. The process answers with a line of JSON.

@@ -25,10 +25,11 @@ pub(crate) const STREAM_BUFFER_BYTES_MAX: u32 = 256 << 10;
 /// connection that has more than one small unread frame for every 512 bytes of this window, as when
 /// one client reads a stream of short gRPC messages slowly.
 pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
-/// The timeout for the first bytes of a connection including its TLS handshake, and for the headers
-/// of a request. An idle connection is closed after the same time; with HTTP/2, after up to twice
-/// that time.
+/// The timeout for the first bytes of a connection, and for its TLS handshake.
 pub(crate) const REQUEST_HEADER_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a client may take until the headers of its next request are complete, unless the agent
+/// sets a time. An HTTP/2 connection stays idle for up to twice as long.
+pub(crate) const CLIENT_IDLE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(75);
 /// The timeout between two chunks of a request body, except in HTTP/2 streams of unknown length.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a chunk of a response may wait for the flow-control window of an HTTP/2 client. The

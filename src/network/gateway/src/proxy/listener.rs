@@ -246,6 +246,7 @@ async fn serve_http(
         }
     });
     let io = TokioIo::new(transport);
+    let idle_timeout = *shared.client_idle_timeout.read();
     if let Some(activity) = activity {
         // The executor drops a stream whose client does not accept a chunk of the response in time.
         let mut builder = http2::Builder::new(SendTimeoutExecutor);
@@ -258,18 +259,18 @@ async fn serve_http(
             .max_send_buf_size(STREAM_BUFFER_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let connection = pin!(builder.serve_connection(io, service));
-        let idle = activity.wait_until_idle_for(REQUEST_HEADER_TIMEOUT);
+        let idle = activity.wait_until_idle_for(idle_timeout);
         let shut_down = http2::Connection::graceful_shutdown;
         tokio::select! {
             () = run_connection(connection, &shared, &client, idle, shut_down) => {}
             // A graceful shutdown waits for the client, which may not even have sent its preface.
-            () = activity.wait_until_idle_for(2 * REQUEST_HEADER_TIMEOUT) => {}
+            () = activity.wait_until_idle_for(2 * idle_timeout) => {}
         }
     } else {
         let mut builder = http1::Builder::new();
         builder
             .timer(TokioTimer::new())
-            .header_read_timeout(REQUEST_HEADER_TIMEOUT)
+            .header_read_timeout(idle_timeout)
             .max_header_size(HEAD_BYTES_MAX)
             .max_buf_size(BUFFER_BYTES_MAX);
         let connection = pin!(builder.serve_connection(io, service).with_upgrades());

@@ -66,6 +66,10 @@ impl ProxyProcess {
                 "the next agent will not find the process of the gateway"
             );
         }
+        if let Some(timeout) = options.idle_timeout {
+            let message = ControlMessage::IdleTimeout(timeout);
+            control::send(&process.connection, &message, None)?;
+        }
         let served = options.metrics_address.map_or(Ok(()), |address| {
             let socket = bind_metrics(address)?;
             control::send(

@@ -137,3 +137,27 @@ async fn the_process_is_replaced_without_a_failed_request() {
     tasks.stop().await;
     GatewayProxy::kill_process(dir.path());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs root"]
+async fn the_process_gets_the_idle_timeout() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let address = kontiki_base::testing::reserve_tcp_port().expect("a port");
+    let mut config = GatewayConfig::default();
+    let listener = ListenerProtocol::Http.listener(address.port());
+    config.listeners.extend([listener]);
+    let options = GatewayProxyOptions {
+        idle_timeout: Some(Duration::from_secs(1)),
+        ..options(dir.path())
+    };
+    let tasks = Tasks::default();
+    GatewayProxy::start(options, &tasks).apply(config).await;
+    let mut idle = TcpStream::connect(address).await.expect("connected");
+    idle.write_all(b"GET ").await.expect("sent");
+    let closed = tokio::time::timeout(Duration::from_secs(40), idle.read(&mut [0; 1]))
+        .await
+        .is_ok();
+    tasks.stop().await;
+    GatewayProxy::kill_process(dir.path());
+    assert!(closed, "the connection has the default timeout");
+}

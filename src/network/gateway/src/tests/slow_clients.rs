@@ -156,6 +156,24 @@ async fn an_idle_http2_connection_is_closed() {
 }
 
 #[tokio::test]
+async fn an_idle_connection_stays_open_for_the_configured_time() {
+    let idle_timeout = Duration::from_secs(620);
+    let gateway = gateway(echo_server().await.0);
+    gateway.proxy.set_client_idle_timeout(idle_timeout);
+    let start = tokio::time::Instant::now();
+    let mut stream = connect(&gateway, "GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    stream.read_u8().await.expect("a response");
+    read_until_closed(stream).await;
+    assert!(start.elapsed() >= idle_timeout, "{:?}", start.elapsed());
+
+    let start = tokio::time::Instant::now();
+    let (mut sender, connection) = connect_http2(&gateway).await;
+    get(&mut sender).await;
+    let _closed = advance_clock_until(connection).await.expect("no panic");
+    assert!(start.elapsed() >= idle_timeout, "{:?}", start.elapsed());
+}
+
+#[tokio::test]
 async fn a_quiet_http2_backend_is_not_pinged() {
     const PREFACE_BYTES: usize = 24;
     const EMPTY_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
