@@ -6,8 +6,9 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_pki::ca::{self, CertificateProfile};
 use kontiki_pki::rotation::Validity;
-use rustls::InconsistentKeys;
+use ring::digest::{SHA256, digest};
 use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, InconsistentKeys};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -35,10 +36,30 @@ pub struct NamedCertificate {
     not_after: Timestamp,
 }
 
-/// The value of a key of a Secret as text.
+/// The value of a key of a Secret as text. Comments around PEM blocks can have any encoding.
 pub fn secret_text(secret: &SecretOrConfigMapView, key: &str) -> Option<String> {
     let bytes = STANDARD.decode(secret.data.get(key)?).ok()?;
-    String::from_utf8(bytes).ok()
+    Some(String::from_utf8_lossy_owned(bytes))
+}
+
+/// Joins a chain with the key of its first certificate. `CertifiedKey::from_der` would refuse
+/// certificates that only clients have to understand: of version 1, or with critical extensions.
+pub(crate) fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, rustls::Error> {
+    let key = kontiki_pki::tls::provider()
+        .key_provider
+        .load_private_key(key)?;
+    let pin = chain.first().and_then(|c| ca::public_key_pin_of_der(c));
+    let pin = pin.ok_or(CertificateError::BadEncoding)?;
+    let public_key = key.public_key().ok_or(InconsistentKeys::Unknown)?;
+    let hash = digest(&SHA256, &public_key);
+    let hash = String::from_iter(hash.as_ref().iter().map(|byte| format!("{byte:02x}")));
+    if !pin.ends_with(&hash) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(CertifiedKey::new(chain, key))
 }
 
 /// Checks that TLS can use the key, and that it belongs to the first certificate. The error message
@@ -48,8 +69,7 @@ fn check_key(chain_pem: &str, key_pem: &str) -> Result<(), String> {
         .map_err(|_| "has no PEM certificate in tls.crt")?;
     let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
         .map_err(|_| "has no PEM private key in tls.key")?;
-    let provider = kontiki_pki::tls::provider();
-    match CertifiedKey::from_der(vec![certificate], key, &provider) {
+    match certified_key(vec![certificate], key) {
         Ok(_) => Ok(()),
         Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
             Err("has a key in tls.key that does not match its certificate".into())
@@ -132,4 +152,38 @@ pub fn self_signed_default() -> Result<TlsCertificate, kontiki_pki::Error> {
         chain_pem: identity.cert_pem,
         key_pem: identity.key_pem,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(chain: &[u8], key: &rcgen::KeyPair) -> Result<NamedCertificate, String> {
+        let mut secret = SecretOrConfigMapView::default();
+        let key = STANDARD.encode(key.serialize_pem());
+        secret.data.insert("tls.crt".into(), STANDARD.encode(chain));
+        secret.data.insert("tls.key".into(), key);
+        NamedCertificate::from_secret(&secret)
+    }
+
+    #[test]
+    fn text_in_another_encoding_may_precede_a_certificate() {
+        let made = rcgen::generate_simple_self_signed(["a.test".to_owned()]).expect("valid");
+        let chain = [b"friendlyName: Z\xfcrich\n", made.cert.pem().as_bytes()].concat();
+        let read = read(&chain, &made.signing_key).expect("usable");
+        assert!(read.covers("a.test"));
+    }
+
+    #[test]
+    fn a_certificate_that_only_clients_have_to_understand_needs_only_its_key() {
+        let mut params = rcgen::CertificateParams::new(["a.test".to_owned()]).expect("valid");
+        let mut extension = rcgen::CustomExtension::from_oid_content(&[2, 999, 1], vec![5, 0]);
+        extension.set_criticality(true);
+        params.custom_extensions.push(extension);
+        let [key, other] = [(); 2].map(|()| rcgen::KeyPair::generate().expect("a key"));
+        let chain = params.self_signed(&key).expect("signed").pem();
+        read(chain.as_bytes(), &key).expect("usable");
+        let refusal = read(chain.as_bytes(), &other).expect_err("another key");
+        assert!(refusal.contains("does not match"), "{refusal}");
+    }
 }

@@ -25,7 +25,7 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::backends::{Backends, SharedBackend, WeightedChoice};
-use crate::certificates::names_cover;
+use crate::certificates::{certified_key, names_cover};
 use crate::config::{HostKey, TlsCertificate, TlsMode, TlsTermination, VirtualHost};
 
 /// The maximum size of a ClientHello.
@@ -194,7 +194,7 @@ impl ServerTls {
             let has_choice = termination.certificates.len() > 1;
             let names = has_choice.then(|| subject_alt_names(&certificate.chain_pem).ok());
             let names = names.flatten().unwrap_or_default().dns_names;
-            certificates.push((Arc::new(self.certified_key(certificate)?), names));
+            certificates.push((Arc::new(Self::parse_certificate(certificate)?), names));
         }
         let certificates = Arc::new(HostCertificates(certificates));
         let Some(ca_pem) = &termination.client_ca_pem else {
@@ -215,7 +215,7 @@ impl ServerTls {
         Ok(config)
     }
 
-    fn certified_key(&self, certificate: &TlsCertificate) -> Result<CertifiedKey, String> {
+    fn parse_certificate(certificate: &TlsCertificate) -> Result<CertifiedKey, String> {
         let chain = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes())
             .collect::<Result<Vec<_>, _>>();
         let chain = chain.map_err(|e| format!("the chain: {e}"))?;
@@ -224,7 +224,7 @@ impl ServerTls {
         }
         let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes())
             .map_err(|e| format!("the key: {e}"))?;
-        CertifiedKey::from_der(chain, key, &self.provider).map_err(|e| e.to_string())
+        certified_key(chain, key).map_err(|e| e.to_string())
     }
 }
 
