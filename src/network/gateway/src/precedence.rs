@@ -57,6 +57,16 @@ impl Precedence {
         }
     }
 
+    /// Ranks the rule below those that name a gRPC service, and above those for all calls.
+    #[must_use]
+    pub fn of_grpc_method_without_service(self) -> Precedence {
+        Precedence {
+            path_bytes: Reverse("/".len()),
+            is_any_method: false,
+            ..self
+        }
+    }
+
     /// The object that the route is from.
     pub fn object(&self) -> &ObjectName {
         &self.object

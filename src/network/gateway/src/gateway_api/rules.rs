@@ -137,13 +137,21 @@ impl<'a> RuleTranslator<'a> {
                 let Some(matches) = self.request_match(match_view).or_else(widened) else {
                     continue;
                 };
-                let precedence = Precedence::new(
+                let mut precedence = Precedence::new(
                     &matches,
                     created.unwrap_or_default(),
                     &self.name,
                     i,
                     RouteOrigin::GatewayApi,
                 );
+                if let Some(MethodView::Grpc {
+                    service: None,
+                    method: Some(_),
+                    ..
+                }) = match_view.method
+                {
+                    precedence = precedence.of_grpc_method_without_service();
+                }
                 let route = HttpRoute {
                     matches,
                     ..route.clone()
@@ -199,8 +207,9 @@ impl<'a> RuleTranslator<'a> {
             }
             let name = name.unwrap_or_else(|condition| {
                 self.record_unresolved_ref(condition);
-                // The requests for this backend get an error response.
-                filters = vec![Filter::Respond(500)];
+                // gRPC clients have to get UNAVAILABLE, which is how they read a 503.
+                let is_grpc = self.kind == RouteKind::Grpc;
+                filters = vec![Filter::Respond(if is_grpc { 503 } else { 500 })];
                 String::new()
             });
             backends.push(WeightedBackend {

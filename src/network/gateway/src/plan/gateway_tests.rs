@@ -332,3 +332,20 @@ fn a_backend_tls_policy_enables_verified_tls_once_its_ca_exists() {
         matches!(&protocol, crate::config::BackendProtocol::Https(Some(tls)) if tls.hostname == "a.internal")
     );
 }
+
+#[test]
+fn a_grpc_service_precedes_a_method_and_an_invalid_backend_is_unavailable() {
+    let rule = |method: Value, backend| json!({"matches": [{"method": method}], "backendRefs": backend_refs(backend)});
+    let rules = json!([
+        {"backendRefs": backend_refs("missing")},
+        rule(json!({"method": "Get"}), "b"),
+        rule(json!({"service": "s"}), "a"),
+    ]);
+    let route = ("GRPCRoute", route("r", &[], &rules));
+    let all = class_and_gateway(&http_listener()).into_iter();
+    let plan = objects_with_services(all.chain([route])).plan();
+    for (path, expected) in [("s/Get", "shop/a:"), ("t/Get", "shop/b:"), ("t/Put", "503")] {
+        let outcome = simulate_request(plan.config(), &format!("POST http://shop/{path}"));
+        assert!(outcome.contains(expected), "{path}: {outcome}");
+    }
+}
