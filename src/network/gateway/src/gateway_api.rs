@@ -8,6 +8,7 @@ pub mod condition;
 // The CustomResourceDefinitions of the Gateway API.
 pub mod definitions;
 pub mod gateways;
+pub(crate) mod index;
 pub mod listeners;
 mod references;
 pub mod restrictions;

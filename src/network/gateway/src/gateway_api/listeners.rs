@@ -11,6 +11,7 @@ use jiff::Timestamp;
 
 use super::covering_wildcards;
 use super::gateways::ServedGateway;
+use super::index::Index;
 use super::references::CertificateResolver;
 use crate::budget::NAMESPACE_LISTENERS_MAX;
 use crate::change::{GatewayObjectChange, ParentId, ParentKind};
@@ -22,36 +23,6 @@ use listener::Rank;
 pub use listener::{Listener, ListenerMode};
 use parent::Parent;
 pub use parent::ServedListenerSet;
-
-/// The ranks of listeners by some key.
-#[derive(Debug)]
-struct Index<K>(BTreeMap<K, BTreeSet<Rank>>);
-
-impl<K> Default for Index<K> {
-    fn default() -> Self {
-        Index(BTreeMap::new())
-    }
-}
-
-impl<K: Ord + Clone> Index<K> {
-    fn insert(&mut self, key: &K, rank: &Rank) {
-        self.0.entry(key.clone()).or_default().insert(rank.clone());
-    }
-
-    fn remove(&mut self, key: &K, rank: &Rank) {
-        if self
-            .0
-            .get_mut(key)
-            .is_some_and(|ranks| ranks.remove(rank) && ranks.is_empty())
-        {
-            self.0.remove(key);
-        }
-    }
-
-    fn get<'a>(&'a self, key: &K) -> impl Iterator<Item = &'a Rank> + use<'a, K> {
-        self.0.get(key).into_iter().flatten()
-    }
-}
 
 /// All of a Gateway or a ListenerSet on which its routes depend.
 #[derive(Debug, PartialEq)]
@@ -77,10 +48,10 @@ pub struct ListenerUpdate {
 #[derive(Debug, Default)]
 pub struct Listeners {
     all: BTreeMap<Rank, Listener>,
-    by_parent: Index<ParentId>,
-    by_gateway: Index<ObjectName>,
-    by_hostname: Index<String>,
-    by_namespace: Index<String>,
+    by_parent: Index<ParentId, Rank>,
+    by_gateway: Index<ObjectName, Rank>,
+    by_hostname: Index<String, Rank>,
+    by_namespace: Index<String, Rank>,
     conflicts: Conflicts,
     /// The objects for which the labels of Namespaces select routes or ListenerSets.
     with_selector: BTreeSet<ParentId>,
@@ -117,6 +88,15 @@ impl Listeners {
         names
             .flat_map(|name| self.by_hostname.get(&name))
             .map(|rank| &self.all[rank])
+    }
+
+    /// The Gateways that the nodes serve, and the ListenerSets that name one.
+    pub fn parents(&self) -> impl Iterator<Item = ParentId> {
+        let gateways = self.gateways.keys().map(|name| (ParentKind::Gateway, name));
+        let sets = self.sets.keys().map(|name| (ParentKind::ListenerSet, name));
+        gateways
+            .chain(sets)
+            .map(|(kind, name)| (kind, name.clone()))
     }
 
     /// Whether this is a Gateway that the nodes serve, or a ListenerSet that names one.
@@ -210,7 +190,7 @@ impl Listeners {
 
     /// The first listener that a namespace may not have.
     fn first_excess(&self, namespace: &str) -> Option<&Rank> {
-        let ranks = self.by_namespace.0.get(namespace);
+        let ranks = self.by_namespace.set_of(namespace);
         let ranks = ranks.filter(|ranks| ranks.len() > NAMESPACE_LISTENERS_MAX)?;
         ranks.iter().nth(NAMESPACE_LISTENERS_MAX)
     }
@@ -219,7 +199,7 @@ impl Listeners {
     fn across_limit(&self, namespace: &str, former: Option<&Rank>) -> Vec<&Rank> {
         let mut ends = Vec::from_iter(former.into_iter().chain(self.first_excess(namespace)));
         ends.sort();
-        match (self.by_namespace.0.get(namespace), &ends[..]) {
+        match (self.by_namespace.set_of(namespace), &ends[..]) {
             (Some(ranks), [first]) => ranks.range(*first..).collect(),
             (Some(ranks), [first, last]) => ranks.range(*first..*last).collect(),
             _ => Vec::new(),
@@ -228,7 +208,7 @@ impl Listeners {
 
     /// Replaces an object. Of its listeners only the places in their namespace are taken.
     fn replace(&mut self, id: &ParentId, new: Option<&Parent>) {
-        for rank in self.by_parent.0.remove(id).into_iter().flatten() {
+        for rank in self.by_parent.remove_key(id) {
             let listener = self.all.remove(&rank).expect("the index is current");
             self.by_gateway.remove(&listener.gateway, &rank);
             self.by_hostname.remove(&listener.hostname, &rank);

@@ -1,20 +1,22 @@
 //! [`Dependents`]: which objects a change affects. No I/O.
 
-use crate::change::GatewayObjectChange;
 use std::collections::{BTreeMap, BTreeSet};
+
+use crate::change::GatewayObjectChange;
+use crate::gateway_api::index::Index;
 
 /// For each object, by its key `K`, the changes after which it has to be planned again.
 #[derive(Debug)]
 pub(super) struct Dependents<K> {
     causes: BTreeMap<K, BTreeSet<GatewayObjectChange>>,
-    by_cause: BTreeMap<GatewayObjectChange, BTreeSet<K>>,
+    by_cause: Index<GatewayObjectChange, K>,
 }
 
 impl<K> Default for Dependents<K> {
     fn default() -> Self {
         Dependents {
             causes: BTreeMap::new(),
-            by_cause: BTreeMap::new(),
+            by_cause: Index::default(),
         }
     }
 }
@@ -28,16 +30,10 @@ impl<K: Ord + Clone> Dependents<K> {
     ) -> BTreeSet<GatewayObjectChange> {
         let old = self.causes.remove(key).unwrap_or_default();
         for cause in old.difference(&new) {
-            if let Some(keys) = self.by_cause.get_mut(cause)
-                && keys.remove(key)
-                && keys.is_empty()
-            {
-                self.by_cause.remove(cause);
-            }
+            self.by_cause.remove(cause, key);
         }
         for cause in new.difference(&old) {
-            let keys = self.by_cause.entry(cause.clone()).or_default();
-            keys.insert(key.clone());
+            self.by_cause.insert(cause, key);
         }
         let both = &old | &new;
         if !new.is_empty() {
@@ -51,7 +47,7 @@ impl<K: Ord + Clone> Dependents<K> {
         &'a self,
         cause: &GatewayObjectChange,
     ) -> impl Iterator<Item = K> + use<'a, K> {
-        self.by_cause.get(cause).into_iter().flatten().cloned()
+        self.by_cause.get(cause).cloned()
     }
 
     /// The objects that have any cause.

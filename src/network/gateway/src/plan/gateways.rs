@@ -83,7 +83,10 @@ impl GatewayPlan {
     ) -> BTreeSet<ParentId> {
         let mut parents = BTreeSet::new();
         if are_ports_changed || changes.contains(&Change::GatewayClasses) {
-            parents.extend(all_parents(objects).chain(self.parent_dependents.all()));
+            // Those that no longer exist have listeners or causes to remove.
+            let served = self.gateway_api_state.listeners().parents();
+            parents.extend(all_parents(objects).chain(served));
+            parents.extend(self.parent_dependents.all());
         }
         for change in changes {
             parents.extend(self.parent_dependents.of(change));
@@ -108,10 +111,7 @@ impl GatewayPlan {
         let ports = self.ingress_ports();
         let listeners = self.gateway_api_state.listeners_mut();
         let update = listeners.update(parents, objects, &ports, now);
-        for (id, mut causes) in update.causes {
-            if listeners.has_parent(&id) {
-                causes.insert(Change::GatewayClasses);
-            }
+        for (id, causes) in update.causes {
             let causes = self.parent_dependents.set(&id, causes).into_iter();
             let is_reference = |c: &Change| matches!(c, Change::Secret(_) | Change::ConfigMap(_));
             self.references.extend(causes.filter(is_reference));

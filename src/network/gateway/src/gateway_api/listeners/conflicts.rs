@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::listener::{
-    HOSTNAME_CONFLICT, Listener, ListenerMode, PROTOCOL_CONFLICT, Rank, refused,
+    HOSTNAME_CONFLICT, Listener, ListenerMode, PROTOCOL_CONFLICT, Rank, Stage, refused,
 };
 use crate::config::{ListenerProtocol, SocketPort};
 use crate::gateway_api::condition::Condition;
@@ -176,32 +176,35 @@ impl Conflicts {
         mut changing: impl FnMut(&Listener),
     ) {
         while let Some(turn) = self.due.pop_first() {
-            let (listener, stage) = (
-                &all[turn.rank()],
-                usize::from(matches!(turn, Turn::Nodes(..))),
-            );
-            let conflict = [conflict_in_gateway, conflict_on_nodes][stage];
+            let listener = &all[turn.rank()];
+            let stage = match turn {
+                Turn::Gateway(_) => Stage::Gateway,
+                Turn::Nodes(..) => Stage::Nodes,
+            };
+            let conflict = match stage {
+                Stage::Gateway => conflict_in_gateway,
+                Stage::Nodes => conflict_on_nodes,
+            };
             let earlier = self.rivals(&turn, listener).filter(|rival| **rival < turn);
             let refusals = earlier.filter_map(|rival| {
-                let other = Some(&all[rival.rank()]).filter(|l| l.conflicts[stage].is_none())?;
+                let other = Some(&all[rival.rank()]).filter(|l| l.conflict_in(stage).is_none())?;
                 Some((rival, conflict(other, listener)?))
             });
             let refusal = refusals
                 .min_by_key(|(rival, _)| *rival)
                 .map(|(_, refusal)| refusal);
-            let is_changed = listener.conflicts[stage] != refusal;
+            let is_changed = listener.conflict_in(stage) != refusal.as_ref();
             if is_changed {
                 self.check_rivals(&turn, listener);
                 changing(listener);
             }
             match (stage, &refusal) {
-                (0, None) => self.enter(Turn::on_nodes(listener), listener),
-                (0, Some(_)) => self.leave(&Turn::on_nodes(listener), listener),
-                _ => {}
+                (Stage::Gateway, None) => self.enter(Turn::on_nodes(listener), listener),
+                (Stage::Gateway, Some(_)) => self.leave(&Turn::on_nodes(listener), listener),
+                (Stage::Nodes, _) => {}
             }
             if let Some(listener) = all.get_mut(turn.rank()).filter(|_| is_changed) {
-                listener.conflicts[stage..].fill(None);
-                listener.conflicts[stage] = refusal;
+                listener.conflict = refusal.map(|refusal| (stage, refusal));
             }
         }
         for rank in std::mem::take(&mut self.overlaps_due) {
@@ -209,8 +212,9 @@ impl Conflicts {
                 continue;
             };
             let turn = Turn::in_gateway(listener);
-            let serves_tls =
-                |l: &Listener| l.may_claim() && l.conflicts[0].is_none() && terminates_tls(l);
+            let serves_tls = |l: &Listener| {
+                l.may_claim() && l.conflict_in(Stage::Gateway).is_none() && terminates_tls(l)
+            };
             let overlaps = |l: &Listener| serves_tls(l) && hostnames_overlap(l, listener);
             let has_overlap = serves_tls(listener)
                 && self

@@ -16,6 +16,13 @@ pub(super) const NO_VALID_CA: &str = "NoValidCACertificate";
 pub(super) const PROTOCOL_CONFLICT: &str = "ProtocolConflict";
 pub(super) const HOSTNAME_CONFLICT: &str = "HostnameConflict";
 
+/// Listeners compete within their Gateway, and the winners for the sockets of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    Gateway,
+    Nodes,
+}
+
 /// The time of an object's creation, and its name.
 pub(super) type Age = (Option<String>, ObjectName);
 
@@ -78,8 +85,8 @@ pub struct Listener {
     pub(super) namespaces: AllowedNamespaces,
     /// The false condition `Accepted`, whatever the other listeners are.
     pub(super) own_refusal: Option<Condition>,
-    /// That for a conflict within the Gateway, or else for one with another Gateway.
-    pub(super) conflicts: [Option<Condition>; 2],
+    /// That for a conflict, with the stage that the listener has lost.
+    pub(super) conflict: Option<(Stage, Condition)>,
     /// The false condition `ResolvedRefs`.
     pub unresolved_ref: Option<Condition>,
     /// Whether another listener of the Gateway terminates TLS for some of its hostnames.
@@ -182,7 +189,7 @@ impl Listener {
     /// Whether the listener keeps its port and hostname from others. One whose certificates are
     /// missing does, so that its clients never reach another Gateway.
     pub fn has_claim(&self) -> bool {
-        self.may_claim() && self.conflicts.iter().all(Option::is_none)
+        self.may_claim() && self.conflict.is_none()
     }
 
     /// Whether it has a claim unless another listener takes precedence.
@@ -193,11 +200,14 @@ impl Listener {
 
     /// The false condition `Accepted`.
     pub fn refusal(&self) -> Option<&Condition> {
-        self.conflicts
-            .iter()
-            .chain([&self.own_refusal])
-            .flatten()
-            .next()
+        let conflict = self.conflict.as_ref().map(|(_, refusal)| refusal);
+        conflict.or(self.own_refusal.as_ref())
+    }
+
+    /// The refusal for a conflict in this stage.
+    pub(super) fn conflict_in(&self, stage: Stage) -> Option<&Condition> {
+        let (lost, refusal) = self.conflict.as_ref()?;
+        (*lost == stage).then_some(refusal)
     }
 
     /// Whether the listener is accepted, and has the certificates that it needs.

@@ -162,7 +162,7 @@ impl Parent {
                 route_kinds,
                 namespaces: AllowedNamespaces::new(namespaces, &metadata.namespace, "Same"),
                 own_refusal: refusal(view, is_excess, served),
-                conflicts: [None, None],
+                conflict: None,
                 unresolved_ref: None,
                 has_overlapping_hostname: false,
             };
