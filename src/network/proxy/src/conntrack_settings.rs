@@ -1,5 +1,6 @@
 //! Gives connection tracking the size and the timeouts that kube-proxy sets by default. Timeouts
-//! that differ from the kernel's defaults stay, and so does a larger table.
+//! that differ from the kernel's defaults stay, and so does a larger table. It also accepts
+//! packets outside of the TCP window.
 
 use kontiki_base::error_chain;
 use kontiki_host::Sysctls;
@@ -14,6 +15,7 @@ const TIMEOUTS: [(&str, u64, u64); 2] = [
 const ENTRIES_PER_CORE: u64 = 32_768;
 const ENTRIES_MIN: u64 = 131_072;
 const ENTRIES_MAX: u64 = 1_048_576;
+const ENTRIES_PER_BUCKET_MAX: u64 = 4;
 
 /// Applies the settings. A failure is logged: in a container, the size belongs to the host.
 pub(crate) fn apply(sysctls: &dyn Sysctls, cores: u64) {
@@ -35,6 +37,13 @@ pub(crate) fn apply(sysctls: &dyn Sysctls, cores: u64) {
     let entries = (cores * ENTRIES_PER_CORE).clamp(ENTRIES_MIN, ENTRIES_MAX);
     // 0 means that there is no limit.
     replace("max", entries, &|current| (1..entries).contains(&current));
+    let limit = sysctls.get("net/netfilter/nf_conntrack_max").ok();
+    let limit = limit.and_then(|text| text.parse().ok()).unwrap_or(0);
+    let buckets = limit / ENTRIES_PER_BUCKET_MAX;
+    replace("buckets", buckets, &|current| current < buckets);
+    // Otherwise such a packet can count as invalid and keep its untranslated address, to which the
+    // receiver answers with a reset. Dropping invalid packets would break asymmetric routes.
+    replace("tcp_be_liberal", 1, &|current| current == 0);
 }
 
 #[cfg(test)]
@@ -58,5 +67,30 @@ mod tests {
             apply(&sysctls, 8);
             assert_eq!(names.each_ref().map(|n| sysctls.get(n).unwrap()), after);
         }
+    }
+
+    #[test]
+    fn the_hash_table_grows_with_the_limit() {
+        for (max, before, after) in [
+            ("8192", "2048", "65536"),
+            ("1048576", "65536", "262144"),
+            ("262144", "262144", "262144"),
+        ] {
+            let sysctls = FakeSysctls::default();
+            let buckets = "net/netfilter/nf_conntrack_buckets";
+            sysctls.set("net/netfilter/nf_conntrack_max", max).unwrap();
+            sysctls.set(buckets, before).unwrap();
+            apply(&sysctls, 8);
+            assert_eq!(sysctls.get(buckets).unwrap(), after);
+        }
+    }
+
+    #[test]
+    fn packets_outside_of_the_window_stay_part_of_their_connection() {
+        let sysctls = FakeSysctls::default();
+        let name = "net/netfilter/nf_conntrack_tcp_be_liberal";
+        sysctls.set(name, "0").unwrap();
+        apply(&sysctls, 8);
+        assert_eq!(sysctls.get(name).unwrap(), "1");
     }
 }

@@ -180,13 +180,23 @@ impl IpvsBackend {
         Ok(current)
     }
 
-    fn timeouts(&self) -> Timeouts {
+    async fn follow_conntrack_timeouts(&self) -> Result<(), BackendError> {
+        let failed = ipvs_error("set the timeouts of IPVS");
+        let current = self.ipvs.timeouts().await.map_err(&failed)?;
         let [tcp, tcp_fin, udp] = CONNTRACK_TIMEOUTS.map(|name| {
-            // 0 keeps the current timeout.
-            let text = self.sysctls.get(name).unwrap_or_default();
-            Duration::from_secs(text.parse().unwrap_or_default())
+            let seconds = self.sysctls.get(name).ok()?.parse().ok();
+            seconds.map(Duration::from_secs)
         });
-        Timeouts { tcp, tcp_fin, udp }
+        let desired = Timeouts {
+            tcp: tcp.unwrap_or(current.tcp),
+            tcp_fin: tcp_fin.unwrap_or(current.tcp_fin),
+            udp: udp.unwrap_or(current.udp),
+        };
+        if desired != current {
+            let result = self.ipvs.run(&IpvsCommand::SetTimeouts(desired)).await;
+            result.map_err(failed)?;
+        }
+        Ok(())
     }
 }
 
@@ -204,9 +214,6 @@ impl ProxyBackend for IpvsBackend {
         for (name, value) in SYSCTLS {
             self.sysctls.set(name, value)?;
         }
-        let timeouts = IpvsCommand::SetTimeouts(self.timeouts());
-        let result = self.ipvs.run(&timeouts).await;
-        result.map_err(ipvs_error("set the timeouts of IPVS"))?;
         self.nftables.prepare().await
     }
 
@@ -215,6 +222,8 @@ impl ProxyBackend for IpvsBackend {
         plan: &ProxyPlan,
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
+        // Connection tracking gets its timeouts after `prepare`.
+        self.follow_conntrack_timeouts().await?;
         // Hairpin masquerading is added before the table is replaced, which fails if another
         // program has removed the table.
         if !self.nftables.rules_exist().await? {

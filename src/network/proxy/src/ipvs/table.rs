@@ -120,7 +120,9 @@ pub(super) fn plan_update(
         if sorted.binary_search(&&address).is_ok() {
             continue;
         }
-        let is_idle = entry.destination.weight == 0 && entry.active_connections == 0;
+        // IPVS counts a connection as inactive from the first FIN on.
+        let has_connections = entry.active_connections > 0 || entry.inactive_connections > 0;
+        let is_idle = entry.destination.weight == 0 && !has_connections;
         let deadline = desired.and_then(|desired| desired.drain_until);
         if is_udp || is_idle || deadline.is_some_and(|at| at <= Instant::now()) {
             let remove = IpvsCommand::RemoveDestination(key, address);
@@ -243,5 +245,14 @@ mod tests {
         );
         let removal = plan_update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
         assert_eq!(removal.commands, [IpvsCommand::RemoveService(key)]);
+    }
+
+    #[test]
+    fn a_half_closed_connection_keeps_its_destination() {
+        let key = frontend(Protocol::Tcp);
+        let mut current = current_service(key, &[(1, 0, 0), (2, 1, 0)]);
+        current.destinations[0].inactive_connections = 1;
+        let update = plan_update(key, Some(&desired_service(key, &[2])), Some(&current));
+        assert_eq!((update.commands, update.is_draining), (Vec::new(), true));
     }
 }

@@ -217,3 +217,15 @@ async fn a_new_local_endpoint_does_not_prevent_the_repair_of_a_removed_table() {
     repaired.expect("works");
     assert_eq!(virtual_services(&kernel).await.len(), 1);
 }
+
+#[tokio::test]
+async fn the_timeouts_follow_those_that_connection_tracking_gets_after_the_start() {
+    let kernel = Kernel::default();
+    let mut backend = backend(&kernel, &Arc::new(FakeNft::default())).await;
+    let established = CONNTRACK_TIMEOUTS[0];
+    backend.sysctls.set(established, "86400").expect("works");
+    let (plan, no_ips) = (ProxyPlan::default(), BTreeSet::new());
+    backend.replace(&plan, &no_ips).await.expect("works");
+    let timeouts = backend.ipvs.timeouts().await.expect("works");
+    assert_eq!(timeouts.tcp, Duration::from_hours(24));
+}

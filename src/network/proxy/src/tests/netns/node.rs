@@ -203,14 +203,14 @@ impl TestNode {
         self.node.nft("list ruleset") + &self.node.run_inside(ipvs)
     }
 
-    /// Whether rules or IPVS services have this address.
+    /// Whether rules or IPVS services have this address, unless only for closed TCP connections.
     pub(crate) fn rules_contain_ip(&self, ip: &str) -> bool {
         let address: Ipv4Addr = ip.parse().expect("an address");
         let as_ipvs_shows_it = format!("{:08X}:", u32::from(address));
         let (text, end) = (self.dump_rules(), |c: char| !c.is_ascii_digit());
         let found = text.match_indices(ip);
         let mut found = found.filter(|(at, _)| text[at + ip.len()..].starts_with(end));
-        found.next().is_some() || text.contains(&as_ipvs_shows_it)
+        found.next().is_some() || without_drained(&text).contains(&as_ipvs_shows_it)
     }
 
     /// The number of packets to Service addresses that have left the node.
@@ -304,4 +304,26 @@ pub(crate) fn connect_from_port(port: u16, to: &str) -> std::io::Result<TcpStrea
     net::bind(&socket, &SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)))?;
     net::connect(&socket, &to)?;
     Ok(TcpStream::from(socket))
+}
+
+/// Leaves out the TCP destinations of `/proc/net/ip_vs` that wait for inactive connections, which
+/// IPVS keeps for two minutes, and the services that have only those.
+fn without_drained(rules: &str) -> String {
+    let is_drained = |line: &&str| {
+        let words = Vec::from_iter(line.split_whitespace());
+        matches!(words[..], ["->", _, _, "0", "0", inactive] if inactive != "0")
+    };
+    let lines = Vec::from_iter(rules.lines());
+    let services = lines.chunk_by(|_, next| next.trim_start().starts_with("->"));
+    let kept = services.flat_map(|service| {
+        let mut lines = service.to_vec();
+        if service[0].starts_with("TCP") && service.iter().any(is_drained) {
+            lines.retain(|line| !is_drained(line));
+            if lines.len() == 1 {
+                lines.clear();
+            }
+        }
+        lines
+    });
+    Vec::from_iter(kept).join("\n")
 }
