@@ -15,6 +15,8 @@ use crate::underlay::Underlay;
 /// Loose mode accepts packets on a link that the return route does not use. A pod answers a request
 /// from a node's address through the tunnel link, while that address is on another link.
 const REVERSE_PATH_LOOSE: &str = "2";
+/// The protocol of routes from router advertisements (`RTPROT_RA`).
+const PROTOCOL_ADVERTISED: u8 = 9;
 const MODPROBE: HostProgram = HostProgram {
     name: "modprobe",
     package: "kmod",
@@ -61,7 +63,13 @@ pub(crate) async fn set_up(
         enable_bridge_filter(sysctls, family).await?;
         match family {
             IpFamily::V4 => enable_ipv4_forwarding(sysctls, bridge, tunnel_link)?,
-            IpFamily::V6 => enable_ipv6_forwarding(sysctls, bridge, tunnel_link, &underlay.link)?,
+            IpFamily::V6 => {
+                let routes = links.routes(family).await?;
+                let learned = routes.iter().filter(|r| r.protocol == PROTOCOL_ADVERTISED);
+                let mut uplinks = vec![&*underlay.link];
+                uplinks.extend(learned.map(|r| &*r.link).filter(|link| !link.is_empty()));
+                enable_ipv6_forwarding(sysctls, bridge, tunnel_link, &uplinks)?;
+            }
         }
     }
     // The source addresses of the node's own packets to remote pods. They make the replies return
@@ -133,13 +141,15 @@ fn enable_ipv6_forwarding(
     sysctls: &dyn Sysctls,
     bridge: &str,
     tunnel: Option<&str>,
-    underlay: &str,
+    uplinks: &[&str],
 ) -> Result<(), SysctlError> {
     // With `accept_ra` = 1, a forwarding host ignores router advertisements and loses the default
     // route that it learned from them.
-    let accept_ra = format!("net/ipv6/conf/{underlay}/accept_ra");
-    if sysctls.get(&accept_ra)? == "1" {
-        sysctls.set(&accept_ra, "2")?;
+    for link in uplinks {
+        let accept_ra = format!("net/ipv6/conf/{link}/accept_ra");
+        if sysctls.get(&accept_ra)? == "1" {
+            sysctls.set(&accept_ra, "2")?;
+        }
     }
     sysctls.set(forwarding_sysctl(IpFamily::V6), "1")?;
     sysctl::enable_ipv6(sysctls, bridge)?;
@@ -180,8 +190,42 @@ mod tests {
         for (before, after) in [("0", "0"), ("1", "2"), ("2", "2")] {
             let sysctls = FakeSysctls::default();
             sysctls.set(NAME, before).expect("works");
-            enable_ipv6_forwarding(&sysctls, "kontiki0", Some(VXLAN_LINK), "eth0").expect("works");
+            enable_ipv6_forwarding(&sysctls, "kontiki0", Some(VXLAN_LINK), &["eth0"])
+                .expect("works");
             assert_eq!(sysctls.get(NAME).expect("works"), after);
         }
+    }
+
+    #[tokio::test]
+    async fn only_links_with_routes_from_routers_keep_accepting_advertisements() {
+        let (host, _fakes) = HostNetwork::fake();
+        let name = |link: &str| format!("net/ipv6/conf/{link}/accept_ra");
+        for link in ["eth0", "eth1", "docker0"] {
+            host.links.ensure_bridge(link).await.expect("works");
+            host.sysctls.set(&name(link), "1").expect("works");
+        }
+        for (link, destination, protocol) in [
+            ("eth1", "::/0", PROTOCOL_ADVERTISED),
+            ("docker0", "fd02::/64", 2),
+        ] {
+            let route = kontiki_host::KernelRoute {
+                destination: destination.parse().expect("valid"),
+                link: link.into(),
+                protocol,
+                ..Default::default()
+            };
+            host.links.ensure_route(&route).await.expect("works");
+        }
+        let underlay = Underlay {
+            link: "eth0".into(),
+            address: "fd01::1/64".parse().expect("valid"),
+            mtu_bytes: 1500,
+        };
+        let pod_cidr: IpNet = "fd00:10:244::/64".parse().expect("valid");
+        let underlays = [underlay];
+        let done = set_up(&host, "kontiki0", None, pod_cidr.into(), &underlays);
+        done.await.expect("works");
+        let after = ["eth0", "eth1", "docker0"].map(|link| host.sysctls.get(&name(link)));
+        assert_eq!(after.map(|value| value.expect("works")), ["2", "2", "1"]);
     }
 }
