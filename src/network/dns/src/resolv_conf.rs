@@ -1,7 +1,7 @@
 //! Reads the host's DNS resolvers from its `resolv.conf`.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 /// The maximum number of resolvers. Further entries are ignored, as in the C library.
@@ -16,7 +16,7 @@ const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 /// The file with resolvers that pods can reach: `/etc/resolv.conf`, or systemd-resolved's file
 /// where the former has only loopback addresses.
 pub fn default_resolv_conf_path() -> PathBuf {
-    let resolvers = |path| parse(&std::fs::read_to_string(path).unwrap_or_default());
+    let resolvers = |path: &str| read(Path::new(path));
     choose_file(&resolvers(RESOLV_CONF), &resolvers(SYSTEMD_RESOLV_CONF)).into()
 }
 
@@ -27,6 +27,12 @@ fn choose_file(etc_resolvers: &[SocketAddr], systemd_resolvers: &[SocketAddr]) -
     } else {
         RESOLV_CONF
     }
+}
+
+/// The resolvers of a file, whose comments can have any encoding.
+fn read(path: &Path) -> Vec<SocketAddr> {
+    let bytes = std::fs::read(path).unwrap_or_default();
+    parse(&String::from_utf8_lossy(&bytes))
 }
 
 /// Parses a `resolv.conf`.
@@ -87,7 +93,7 @@ impl ResolvConf {
         let modified = metadata.and_then(|m| m.modified()).ok();
         if modified.is_none() || modified != self.modified {
             self.modified = modified;
-            self.resolvers = parse(&std::fs::read_to_string(&self.path).unwrap_or_default());
+            self.resolvers = read(&self.path);
         }
         &self.resolvers
     }
@@ -129,5 +135,13 @@ mod tests {
         assert_eq!(file.resolvers().len(), 1);
         std::fs::remove_file(&path).expect("the file exists");
         assert!(file.resolvers().is_empty());
+    }
+
+    #[test]
+    fn a_comment_in_another_encoding_hides_no_resolver() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("resolv.conf");
+        std::fs::write(&path, b"# Z\xfcrich\nnameserver 192.0.2.1\n").expect("writable");
+        assert_eq!(ResolvConf::new(path).resolvers().len(), 1);
     }
 }

@@ -3,6 +3,7 @@
 mod drift;
 pub mod health;
 pub(crate) mod host;
+pub(crate) mod host_file;
 pub mod host_stats;
 pub(crate) mod lease;
 pub mod machine_info;

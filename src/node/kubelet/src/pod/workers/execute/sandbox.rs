@@ -1,6 +1,5 @@
 //! Creates, stops and removes the sandboxes of a pod through CRI.
 
-use std::fs;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -8,6 +7,7 @@ use tokio::time::Instant;
 
 use super::{PodExecutor, RUNTIME_RETRY_DELAY};
 use super::{TERMINATION_RETRY, log_retry};
+use crate::node::host_file;
 use crate::pod::admission::host_ports;
 use crate::pod::state::{PodState, RetryDelay};
 use crate::pod::view::Pod;
@@ -62,8 +62,7 @@ impl PodExecutor {
         {
             return Err(conflict);
         }
-        let resolv_conf =
-            fs::read_to_string(&context.config.settings.resolv_conf).unwrap_or_default();
+        let resolv_conf = host_file::read(&context.config.settings.resolv_conf);
         let resolver = sandbox_config::node_dns(&context.config, &resolv_conf);
         for message in dns::resolv_conf_limit_warnings(pod, &resolver) {
             context.record_warning(pod, "DNSConfigForming", message);

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::PodExecutor;
 use crate::images::reference::is_pull_failure;
+use crate::node::host_file;
 use crate::pod::config_cache::{ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::crash_backoff::CrashBackoff;
 use crate::pod::events;
@@ -213,8 +214,7 @@ impl PodExecutor {
                 .annotations
                 .insert(RESTART_ROUND_ANNOTATION.into(), planned.round.to_string());
         }
-        let resolv_conf =
-            fs::read_to_string(&context.config.settings.resolv_conf).unwrap_or_default();
+        let resolv_conf = host_file::read(&context.config.settings.resolv_conf);
         let mut sandbox =
             sandbox_config::config(pod, sandbox_attempt, &context.config, &resolv_conf);
         // The features that depend on the runtime: user namespaces, recursive read-only mounts and
@@ -430,7 +430,7 @@ impl PodExecutor {
     /// address can have changed.
     fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, ContainerStartError> {
         let context = &self.context;
-        let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
+        let node_hosts = host_file::read("/etc/hosts");
         let text = hosts_file::hosts_file(pod, ips, &context.config.cluster_domain, &node_hosts);
         let path = context
             .volumes
