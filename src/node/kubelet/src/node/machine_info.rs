@@ -10,13 +10,16 @@ use kontiki_host::cgroups::CgroupLimits;
 use crate::config::KubeletConfig;
 use crate::node::host_stats::{HostStats, KernelStats, proc_field};
 use crate::pod::view::resources::milli_cpu_to_shares;
+use crate::resources::cpu_manager::CpuTopology;
 use crate::resources::huge_pages::HugePagePools;
 use kontiki_config::{ReservedResource, Signal, SwapBehavior};
+
+const CPUS_DIR: &str = "/sys/devices/system/cpu";
 
 /// Facts about the machine that do not change until a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MachineInfo {
-    /// The number of processors.
+    /// The number of processors that are online.
     pub cpus: u32,
     /// Bytes of memory.
     pub memory_bytes: i64,
@@ -80,9 +83,10 @@ impl MachineInfo {
             .lines()
             .find_map(|l| l.strip_prefix("PRETTY_NAME="))
             .unwrap_or("Linux");
+        // Pods also run on processors that the affinity or the cgroup of the kubelet excludes.
+        let cpus = CpuTopology::detect(Path::new(CPUS_DIR)).cpus();
         MachineInfo {
-            cpus: std::thread::available_parallelism()
-                .map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX)),
+            cpus: u32::try_from(cpus.len().max(1)).unwrap_or(u32::MAX),
             memory_bytes: memory_bytes(&meminfo, "MemTotal:"),
             swap_bytes: memory_bytes(&meminfo, "SwapTotal:"),
             huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
@@ -97,7 +101,7 @@ impl MachineInfo {
             machine_id: read_trimmed("/etc/machine-id"),
             system_uuid: read_trimmed("/sys/class/dmi/id/product_uuid"),
             boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
-            thermal_throttle_paths: thermal_throttle_paths(Path::new("/sys/devices/system/cpu")),
+            thermal_throttle_paths: thermal_throttle_paths(Path::new(CPUS_DIR)),
         }
     }
 
@@ -218,5 +222,17 @@ mod tests {
     fn only_a_partial_uid_map_is_that_of_a_nested_user_namespace() {
         let maps = ["", "0          0 4294967295", "0       1000          1"];
         assert_eq!(maps.map(is_nested_uid_map), [false, false, true]);
+    }
+
+    #[test]
+    fn processors_that_the_kubelet_may_not_use_count() {
+        let cpus = || MachineInfo::detect(Path::new("/")).cpus;
+        let confined = std::thread::spawn(move || {
+            let mut one = rustix::thread::CpuSet::new();
+            one.set(rustix::thread::sched_getcpu());
+            rustix::thread::sched_setaffinity(None, &one).expect("it runs there");
+            cpus()
+        });
+        assert_eq!(confined.join().expect("no panic"), cpus());
     }
 }
