@@ -253,7 +253,10 @@ mod tests {
         Some(providers.for_image(&image).await.pop()?.map_or_else(
             |why| why,
             |data| {
-                let found = &registry_credentials::for_image(&image, [&data].into_iter())[0];
+                let found = &registry_credentials::for_image(
+                    &image,
+                    [&registry_credentials::Logins::parse(&data).0],
+                )[0];
                 format!("{}:{}", found.username, found.password)
             },
         ))

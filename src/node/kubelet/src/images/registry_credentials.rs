@@ -27,38 +27,50 @@ pub enum LoginError {
     Auth(String),
 }
 
-/// The node's own credentials in the form of a pull secret, if it has any.
-pub fn node_credentials(file: &Path) -> Option<ConfigData> {
-    let json = std::fs::read(file).ok()?;
-    Some([(".dockerconfigjson".to_owned(), json)].into())
-}
+/// The logins of a pull secret or of a similar source, each with the prefix of its images.
+#[derive(Clone, Default)]
+pub struct Logins(Vec<(String, cri::AuthConfig)>);
 
-/// Returns the credentials for an image from the data of pull secrets, in the order in which they
-/// are tried: longest matching path first.
-pub fn for_image<'a>(
-    image: &ImageReference<'_>,
-    secrets: impl Iterator<Item = &'a ConfigData>,
-) -> Vec<cri::AuthConfig> {
-    let mut found = Vec::new();
-    for data in secrets {
-        for (server, entry) in &registries(data).unwrap_or_default() {
-            let prefix = image_prefix(server);
-            if matches(&prefix, image) {
-                found.extend(auth_config(entry, image.registry).map(|auth| (prefix, auth)));
+impl Logins {
+    /// The usable logins of a pull secret, and the first reason for which it or a login is skipped.
+    pub fn parse(data: &ConfigData) -> (Logins, Option<LoginError>) {
+        let registries = match registries(data) {
+            Ok(registries) => registries,
+            Err(error) => return (Logins::default(), Some(error)),
+        };
+        let (mut logins, mut problem) = (Vec::new(), None);
+        for (server, entry) in &registries {
+            match auth_config(entry) {
+                Some(auth) => logins.push((image_prefix(server), auth)),
+                None => drop(problem.get_or_insert_with(|| LoginError::Auth(server.clone()))),
             }
         }
+        (Logins(logins), problem)
     }
-    // The sort is stable, so prefixes of equal length keep the order of the secrets.
-    found.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
-    let credentials = found.into_iter().map(|(_, auth)| auth);
-    credentials.take(CANDIDATES_MAX).collect()
+
+    /// As [`Logins::parse`], for a file that `docker login` has written. It need not exist.
+    pub fn read(file: &Path) -> (Logins, Option<LoginError>) {
+        std::fs::read(file)
+            .map_or_default(|json| Logins::parse(&[(".dockerconfigjson".to_owned(), json)].into()))
+    }
 }
 
-/// The first reason for which [`for_image`] skips a pull secret, or one of its logins.
-pub fn check(data: &ConfigData) -> Result<(), LoginError> {
-    let registries = registries(data)?;
-    let invalid = registries.iter().find(|(_, entry)| login(entry).is_none());
-    invalid.map_or(Ok(()), |(server, _)| Err(LoginError::Auth(server.clone())))
+/// Returns the credentials for an image in the order in which they are tried: longest matching path
+/// first.
+pub fn for_image<'a>(
+    image: &ImageReference<'_>,
+    sources: impl IntoIterator<Item = &'a Logins>,
+) -> Vec<cri::AuthConfig> {
+    let all = sources.into_iter().flat_map(|logins| &logins.0);
+    let mut found = Vec::from_iter(all.filter(|(prefix, _)| matches(prefix, image)));
+    // The sort is stable, so prefixes of equal length keep the order of the secrets.
+    found.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
+    let credentials = found.into_iter().map(|(_, auth)| cri::AuthConfig {
+        // Without an address, containerd offers the credentials to every host of the pull.
+        server_address: format!("https://{}", registry_mirrors::host_of(image.registry)),
+        ..auth.clone()
+    });
+    credentials.take(CANDIDATES_MAX).collect()
 }
 
 /// The entries of a Docker configuration, by server.
@@ -149,7 +161,7 @@ pub(super) fn image_prefix(server: &str) -> String {
     Vec::from_iter([registry].into_iter().chain(parts)).join("/")
 }
 
-fn auth_config(entry: &Value, registry: &str) -> Option<cri::AuthConfig> {
+fn auth_config(entry: &Value) -> Option<cri::AuthConfig> {
     let (mut username, password) = login(entry)?;
     let identity_token = text_field(entry, "identitytoken");
     if password.is_empty() && !identity_token.is_empty() {
@@ -159,11 +171,9 @@ fn auth_config(entry: &Value, registry: &str) -> Option<cri::AuthConfig> {
     Some(cri::AuthConfig {
         username,
         password,
-        auth: String::new(),
-        // Without an address, containerd offers the credentials to every host of the pull.
-        server_address: format!("https://{}", registry_mirrors::host_of(registry)),
         identity_token,
         registry_token: text_field(entry, "registrytoken"),
+        ..cri::AuthConfig::default()
     })
 }
 
@@ -175,7 +185,7 @@ mod tests {
 
     fn credentials_for(image: &str, data: &ConfigData) -> Vec<String> {
         let image = ImageReference::parse(image).expect("valid");
-        let all = for_image(&image, [data].into_iter());
+        let all = for_image(&image, [&Logins::parse(data).0]);
         all.into_iter()
             .map(|a| format!("{}:{}", a.username, a.password))
             .collect()
@@ -211,6 +221,10 @@ mod tests {
         }
     }
 
+    fn check(data: &ConfigData) -> Result<(), LoginError> {
+        Logins::parse(data).1.map_or(Ok(()), Err)
+    }
+
     fn secret(json: &str) -> ConfigData {
         [(".dockerconfigjson".to_owned(), json.into())].into()
     }
@@ -241,7 +255,7 @@ mod tests {
     fn an_identity_token_goes_without_a_user() {
         let data = secret(r#"{"auths": {"r.example": {"auth": "dTo=", "identitytoken": "t"}}}"#);
         let image = ImageReference::parse("r.example/app").expect("valid");
-        let found = &for_image(&image, [&data].into_iter())[0];
+        let found = &for_image(&image, [&Logins::parse(&data).0])[0];
         assert_eq!((&*found.username, &*found.identity_token), ("", "t"));
     }
 
@@ -271,17 +285,19 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_credentials_has_none() {
+    fn the_file_of_a_node_may_be_missing_but_not_unreadable() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("config.json");
-        assert_eq!(node_credentials(&path), None);
+        let read = || {
+            let (logins, problem) = Logins::read(&path);
+            (logins.0.len(), problem)
+        };
+        assert_eq!(read(), (0, None));
         let json = r#"{"auths": {"r.example": {"username": "node", "password": "p"}}}"#;
         std::fs::write(&path, json).expect("written");
-        let node_credentials = node_credentials(&path).expect("there");
-        assert_eq!(
-            credentials_for("r.example/app", &node_credentials),
-            ["node:p"]
-        );
+        assert_eq!(read(), (1, None));
+        std::fs::write(&path, "{").expect("written");
+        assert_eq!(read(), (0, Some(LoginError::NoRegistries)));
     }
 
     #[test]
@@ -297,7 +313,7 @@ mod tests {
         let image = ImageReference::parse("nginx").expect("valid");
         let logins: Vec<String> = registry_mirrors::sources(&image, hosts)
             .iter()
-            .flat_map(|source| for_image(source, [&data].into_iter()))
+            .flat_map(|source| for_image(source, [&Logins::parse(&data).0]))
             .map(|auth| format!("{} {}", auth.username, auth.server_address))
             .collect();
         assert_eq!(

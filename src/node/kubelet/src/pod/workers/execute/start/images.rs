@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::images::pulled_images::{NamedImage, PullCredentials, RecordedPull};
 use crate::images::reference::{ImageReference, pull_failure_reason_and_message, pull_policy};
+use crate::images::registry_credentials::{self, Logins};
+use crate::images::registry_mirrors;
 use crate::images::source::ImageSourceError;
-use crate::images::{registry_credentials, registry_mirrors};
 use crate::pod::config_cache::{ConfigObjects, ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::events;
 use crate::pod::view::volume::VolumeSource;
@@ -330,35 +331,39 @@ impl PodExecutor {
                 tracing::warn!(error, "cannot read pull secrets, pulling without them");
                 ConfigObjects::default()
             });
-        let secrets = references.secrets.iter();
-        let missing = secrets.filter_map(|name| {
-            let Some(data) = objects.secret(name) else {
-                return Some(name.clone());
+        let (mut of_pod, mut missing) = (Vec::new(), Vec::new());
+        for name in &references.secrets {
+            let Some((logins, problem)) = objects.secret(name).map(Logins::parse) else {
+                missing.push(name.clone());
+                continue;
             };
-            let why = registry_credentials::check(data).err()?;
-            Some(format!("{name}: {why}"))
-        });
-        let missing = missing.collect();
+            of_pod.push(logins);
+            missing.extend(problem.map(|why| format!("{name}: {why}")));
+        }
+        let mut of_node = Vec::new();
+        for file in &context.config.registry_credentials {
+            let (logins, problem) = Logins::read(file);
+            if let Some(error) = problem {
+                tracing::warn!(file = %file.display(), %error, "a registry login of the node is not used");
+            }
+            of_node.push(logins);
+        }
         let hosts_file =
             registry_mirrors::read_hosts_file(&context.config.registries_dir, image.registry);
         let mut credentials = Vec::new();
         for source in registry_mirrors::sources(image, &hosts_file) {
-            let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
-            let pod_credentials = registry_credentials::for_image(&source, pod_credentials);
-            let files = context.config.registry_credentials.iter();
-            let mut node_credentials: Vec<_> = files
-                .filter_map(|file| registry_credentials::node_credentials(file))
-                .collect();
+            let pod_credentials = registry_credentials::for_image(&source, &of_pod);
+            let mut provided = Vec::new();
             for answer in context.config.credential_providers.for_image(&source).await {
                 match answer {
-                    Ok(data) => node_credentials.push(data),
+                    Ok(data) => provided.push(Logins::parse(&data).0),
                     Err(why) => {
                         context.record_warning(pod, "FailedToRetrieveImageCredentials", why);
                     }
                 }
             }
             let node_credentials =
-                registry_credentials::for_image(&source, node_credentials.iter());
+                registry_credentials::for_image(&source, of_node.iter().chain(&provided));
             credentials.extend(pod_credentials.into_iter().map(PullCredentials::Pod));
             credentials.extend(node_credentials.into_iter().map(PullCredentials::Node));
         }
