@@ -9,6 +9,7 @@ fn main() {
         "containerd_snapshots.proto",
         "csi.proto",
         "dra_health.proto",
+        "dra_health_v1.proto",
         "dra_v1.proto",
         "dra_v1beta1.proto",
         "plugin_registration.proto",
@@ -38,6 +39,15 @@ fn main() {
         .compile_fds(compile(&served_files))
         .expect("code can be generated");
     let out_dir = std::env::var_os("OUT_DIR").expect("cargo sets it");
+    // `pod_resources.proto` has the package `v1` too, and has replaced this client.
+    let dra_health = std::path::Path::new(&out_dir).join("dra_health");
+    std::fs::create_dir_all(&dra_health).expect("the directory can be made");
+    tonic_prost_build::configure()
+        .build_server(false)
+        .extern_path(".v1alpha1", "crate::resources::dra::health::v1alpha1")
+        .out_dir(dra_health)
+        .compile_fds(compile(&["dra_health_v1.proto"]))
+        .expect("code can be generated");
     let servers = std::path::Path::new(&out_dir).join("servers");
     std::fs::create_dir_all(&servers).expect("the directory can be made");
     tonic_prost_build::configure()

@@ -13,7 +13,7 @@ use kontiki_model::core_v1::{ResourceHealth, ResourceHealthStatus};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::checkpoint::PreparedDevice;
 use crate::plugin_watcher::connect;
@@ -23,8 +23,12 @@ crate::generated::generated_module! {
     pub(crate) mod v1alpha1 = "v1alpha1";
 }
 
+crate::generated::generated_module! {
+    /// The generated client of `v1`.
+    mod v1 = "dra_health/v1";
+}
+
 use v1alpha1::HealthStatus;
-use v1alpha1::dra_resource_health_client::DraResourceHealthClient;
 
 /// How long a report without a timeout is valid (upstream's `DefaultHealthTimeout`).
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -98,9 +102,19 @@ impl DeviceHealth {
     }
 
     async fn receive_reports(&self, driver: &str, socket: PathBuf) -> Result<(), Status> {
-        let mut client = DraResourceHealthClient::new(connect(&socket).await?);
-        let stream = client.node_watch_resources(v1alpha1::NodeWatchResourcesRequest {});
-        let mut stream = stream.await?.into_inner();
+        let channel = connect(&socket).await?;
+        let request = v1alpha1::NodeWatchResourcesRequest {};
+        let mut client =
+            v1::dra_resource_health_client::DraResourceHealthClient::new(channel.clone());
+        let stream = match client.node_watch_resources(request).await {
+            Err(status) if status.code() == Code::Unimplemented => {
+                let mut client =
+                    v1alpha1::dra_resource_health_client::DraResourceHealthClient::new(channel);
+                client.node_watch_resources(request).await
+            }
+            stream => stream,
+        };
+        let mut stream = stream?.into_inner();
         let mut devices = Vec::new();
         loop {
             let expiry = self.update(driver, devices);

@@ -296,9 +296,16 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
 
 #[tokio::test]
 async fn the_health_of_a_device_is_unknown_when_its_report_has_expired() {
+    tokio::join!(
+        follow_an_unhealthy_device(UnhealthyDriver::serve_v1),
+        follow_an_unhealthy_device(UnhealthyDriver::serve_v1alpha1),
+    );
+}
+
+async fn follow_an_unhealthy_device(serve: fn(&Path)) {
     let dir = tempfile::tempdir().expect("a directory");
     let socket = dir.path().join("dra.sock");
-    UnhealthyDriver::serve(&socket);
+    serve(&socket);
     let device = json!({"driver": DRIVER_NAME, "pool": "", "device": "", "requests": [], "cdiDevices": ["a.io/b=c"]});
     let device: PreparedDevice = kontiki_json::from_value(device).expect("a device");
     let health = Arc::new(health::DeviceHealth::default());

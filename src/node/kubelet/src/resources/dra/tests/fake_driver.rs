@@ -20,11 +20,13 @@ use crate::testing::plugin::serve;
 /// module includes.
 mod servers {
     crate::generated::generated_module! { pub(super) mod health = "servers/v1alpha1"; }
+    crate::generated::generated_module! { pub(super) mod health_v1 = "servers/v1"; }
     crate::generated::generated_module! { pub(super) mod v1 = "servers/k8s.io.kubelet.pkg.apis.dra.v1"; }
     crate::generated::generated_module! { pub(super) mod v1beta1 = "servers/k8s.io.kubelet.pkg.apis.dra.v1beta1"; }
 }
 
-use servers::health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};
+use servers::health::dra_resource_health_server as health_v1alpha1;
+use servers::health_v1::dra_resource_health_server as health_v1;
 use servers::v1::dra_plugin_server as server_v1;
 use servers::v1beta1::dra_plugin_server as server_v1beta1;
 
@@ -155,24 +157,35 @@ impl Registration for FakeDriver {
 pub(super) struct UnhealthyDriver;
 
 impl UnhealthyDriver {
-    pub(super) fn serve(socket: &Path) {
-        serve(socket, DraResourceHealthServer::new(UnhealthyDriver));
+    pub(super) fn serve_v1(socket: &Path) {
+        serve(socket, health_v1::DraResourceHealthServer::new(Self));
+    }
+
+    pub(super) fn serve_v1alpha1(socket: &Path) {
+        serve(socket, health_v1alpha1::DraResourceHealthServer::new(Self));
     }
 }
 
-#[tonic::async_trait]
-impl DraResourceHealth for UnhealthyDriver {
-    async fn node_watch_resources(
-        &self,
-        _: Request<v1alpha1::NodeWatchResourcesRequest>,
-    ) -> Result<Response<BoxStream<v1alpha1::NodeWatchResourcesResponse>>, Status> {
-        let devices = vec![v1alpha1::DeviceHealth {
-            device: None,
-            health: v1alpha1::HealthStatus::Unhealthy.into(),
-            health_check_timeout_seconds: 2,
-            message: "too hot".into(),
-        }];
-        let report = v1alpha1::NodeWatchResourcesResponse { devices };
-        Ok(Response::new(iter([Ok(report)]).chain(pending()).boxed()))
-    }
+macro_rules! implement_health {
+    ($server:ident) => {
+        #[tonic::async_trait]
+        impl $server::DraResourceHealth for UnhealthyDriver {
+            async fn node_watch_resources(
+                &self,
+                _: Request<v1alpha1::NodeWatchResourcesRequest>,
+            ) -> Result<Response<BoxStream<v1alpha1::NodeWatchResourcesResponse>>, Status> {
+                let devices = vec![v1alpha1::DeviceHealth {
+                    device: None,
+                    health: v1alpha1::HealthStatus::Unhealthy.into(),
+                    health_check_timeout_seconds: 2,
+                    message: "too hot".into(),
+                }];
+                let report = v1alpha1::NodeWatchResourcesResponse { devices };
+                Ok(Response::new(iter([Ok(report)]).chain(pending()).boxed()))
+            }
+        }
+    };
 }
+
+implement_health!(health_v1);
+implement_health!(health_v1alpha1);
