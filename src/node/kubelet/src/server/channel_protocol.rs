@@ -101,6 +101,8 @@ impl ChannelProtocol {
     pub(super) fn decode(self, message: Message) -> Option<ChannelMessage> {
         let (channel, data) = match message {
             Message::Close(_) => return Some(ChannelMessage::Disconnect),
+            // Clients in browsers, which cannot ping, send these to keep the connection open.
+            message if message.is_empty() => return Some(ChannelMessage::Empty),
             Message::Binary(b) if !self.base64 => decode_raw(b)?,
             Message::Text(t) if !self.base64 => decode_raw(t.into())?,
             Message::Text(t) => decode_base64(t.as_bytes())?,
@@ -182,7 +184,7 @@ mod tests {
             Some(ChannelMessage::Data(RESIZE, Bytes::from_static(b"{}")))
         );
         assert_eq!(v5.decode(binary(b"\x00")), Some(ChannelMessage::Empty));
-        assert_eq!(v5.decode(binary(b"")), None);
+        assert_eq!(v5.decode(binary(b"")), Some(ChannelMessage::Empty));
         assert_eq!(
             v5.decode(Message::Close(None)),
             Some(ChannelMessage::Disconnect)

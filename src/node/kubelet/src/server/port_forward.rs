@@ -14,7 +14,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::channel_protocol::{ChannelMessage, ChannelProtocol};
 use super::remote_command::{
-    ClientSocket, PINGS_MAX, RuntimeStreams, close, next_message, queue_ping,
+    ClientSocket, PINGS_MAX, RuntimeStreams, close, next_message, queue_ping, send_input,
 };
 use super::spdy::SpdyFrame;
 
@@ -28,13 +28,11 @@ pub(super) async fn tunnel(client: ClientSocket, runtime: TokioIo<Upgraded>) {
     let (mut from_runtime, mut to_runtime) = tokio::io::split(runtime);
     let input = async {
         while let Some(Ok(message)) = from_client.next().await {
-            let written = match message {
-                Message::Binary(b) => to_runtime.write_all(&b).await,
+            match message {
+                // After an error, what the runtime has sent is still forwarded.
+                Message::Binary(b) => drop(to_runtime.write_all(&b).await),
                 Message::Close(_) => return,
-                _ => Ok(()),
-            };
-            if written.is_err() {
-                return;
+                _ => {}
             }
         }
     };
@@ -130,17 +128,8 @@ async fn forward_input(
         if channel % 2 != 0 || index >= port_count {
             continue;
         }
-        if to
-            .send(SpdyFrame::Data {
-                stream: stream_ids(index).1,
-                last,
-                data,
-            })
-            .await
-            .is_err()
-        {
-            return;
-        }
+        let stream = stream_ids(index).1;
+        send_input(to, SpdyFrame::Data { stream, last, data }).await;
     }
 }
 

@@ -143,7 +143,7 @@ pub(super) fn queue_ping(pings: &mpsc::Sender<u32>, id: u32) {
 }
 
 /// Waits for the client's next message, and answers the runtime's pings meanwhile. Returns `None`
-/// if either side has disconnected.
+/// if the client has disconnected.
 pub(super) async fn next_message(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
     to: &mut (impl SinkExt<SpdyFrame> + Unpin),
@@ -152,13 +152,19 @@ pub(super) async fn next_message(
     loop {
         tokio::select! {
             biased;
-            Some(id) = pending_pings.recv() => to.send(SpdyFrame::Ping { id }).await.ok()?,
+            Some(id) = pending_pings.recv() => send_input(to, SpdyFrame::Ping { id }).await,
             message = from.next() => return message?.ok(),
         }
     }
 }
 
-/// Forwards data from the client to the runtime until either disconnects.
+/// Sends a frame to the runtime, or drops it if the runtime has closed the connection: its output
+/// and the status may still have to be read.
+pub(super) async fn send_input(to: &mut (impl SinkExt<SpdyFrame> + Unpin), frame: SpdyFrame) {
+    drop(to.send(frame).await);
+}
+
+/// Forwards data from the client to the runtime until the client disconnects.
 async fn forward_input(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
     protocol: ChannelProtocol,
@@ -185,13 +191,7 @@ async fn forward_input(
         } else if last {
             continue;
         }
-        if to
-            .send(SpdyFrame::Data { stream, last, data })
-            .await
-            .is_err()
-        {
-            return;
-        }
+        send_input(to, SpdyFrame::Data { stream, last, data }).await;
     }
 }
 
@@ -395,5 +395,42 @@ mod tests {
             (last[0], &status["status"]),
             (channels::ERROR, &kontiki_json::json!("Failure"))
         );
+    }
+
+    #[tokio::test]
+    async fn an_empty_message_does_not_end_the_input() {
+        let sent = [message(b""), Ok(Message::text("")), message(b"\x00in")];
+        let (mut frames, (_pings, pinged)) = (Vec::new(), mpsc::channel(1));
+        let v4 = protocol("v4.channel.k8s.io");
+        let mut from = stream::iter(sent);
+        forward_input(&mut from, v4, &mut collector(&mut frames), TTY, pinged).await;
+        assert_eq!(frames, [data(3, false, b"in")]);
+    }
+
+    #[tokio::test]
+    async fn a_command_that_ends_before_its_input_has_its_output_and_status() {
+        const LINES: usize = 200;
+        let (near, far) = tokio::io::duplex(64);
+        let (runtime, peer) = tokio::io::duplex(1 << 16);
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        let mut peer = Framed::new(peer, Codec::default());
+        for frame in std::iter::repeat_n(data(5, false, b"out"), LINES) {
+            peer.send(frame).await.expect("sent");
+        }
+        peer.send(data(1, true, b"{}")).await.expect("sent");
+        let user = async {
+            client.next().await.expect("open").expect("a message");
+            drop(peer);
+            let input = Message::binary(&b"\x00in"[..]);
+            client.send(input).await.expect("sent");
+            let messages = client.filter_map(async |m| m.ok().filter(Message::is_binary));
+            messages.collect::<Vec<_>>().await
+        };
+        let runtime = Framed::new(runtime, Codec::default());
+        let served = run(server, protocol("v5.channel.k8s.io"), runtime, TTY);
+        let ((), received) = tokio::join!(served, user);
+        assert_eq!(received.len(), LINES + 1);
+        assert_eq!(received[LINES], Message::binary(&b"\x03{}"[..]));
     }
 }

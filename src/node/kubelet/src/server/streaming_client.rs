@@ -61,7 +61,8 @@ async fn upgrade(
             "the container runtime returned the streaming URL {url}, but only http is supported"
         )));
     };
-    let connection = Connection::direct((authority.host(), authority.port_u16().unwrap_or(80)))
+    let host = authority.host().trim_matches(['[', ']']);
+    let connection = Connection::direct((host, authority.port_u16().unwrap_or(80)))
         .await
         .map_err(|e| streaming_error(&e))?;
     let started = connection.start_http1(tasks, "runtime stream").await;
