@@ -29,6 +29,7 @@ mod driver_object;
 mod layout;
 // Publishes the node's drivers in the CSINode and the Node.
 mod node_info;
+mod other_mounts;
 mod publish;
 mod registration;
 mod stage;

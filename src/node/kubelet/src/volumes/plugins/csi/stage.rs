@@ -22,6 +22,7 @@ use tonic::Code;
 use super::client::{CsiDriverClient, CsiNodeCapabilities};
 use super::driver_object::DriverOptions;
 use super::layout::{StagedPaths, VolumeData};
+use super::other_mounts;
 use super::v1::node_service_capability::rpc::Type;
 use super::volume::CsiVolume;
 use super::{CsiPlugin, v1};
@@ -213,6 +214,7 @@ impl CsiPlugin {
             if self.layout.is_used_by_any_pod(&data) {
                 return Ok(());
             }
+            other_mounts::check(&self.layout.root.join(""), &paths.staging)?;
             // A call that fails may still have unstaged the volume, so the next pod has to stage it
             // again.
             self.staged_volumes.lock().remove(&paths.staging);
