@@ -23,12 +23,11 @@ use crate::volumes::{
     VolumeContext, VolumeError, VolumePlugin, Volumes, dir_entry_names, file_error, ownership,
 };
 
+mod devices;
 mod session;
 
+use devices::ScsiDevices;
 use session::IscsiDisk;
-
-/// The directory in which udev names disks by their targets.
-const DEVICES_BY_PATH: &str = "/dev/disk/by-path";
 
 /// An iSCSI volume of a pod or of a PersistentVolume.
 pub(in crate::volumes) struct IscsiVolume {
@@ -71,7 +70,7 @@ pub(in crate::volumes) struct IscsiPlugin {
     root: KubeletRootDir,
     mounts: Arc<dyn Mounts>,
     tools: Arc<dyn HostTools>,
-    dev_disk_by_path_dir: PathBuf,
+    devices: ScsiDevices,
     locks: PathLocks,
 }
 
@@ -85,7 +84,7 @@ impl IscsiPlugin {
             root,
             mounts,
             tools,
-            dev_disk_by_path_dir: DEVICES_BY_PATH.into(),
+            devices: ScsiDevices::below(Path::new("/")),
             locks: PathLocks::default(),
         }
     }
@@ -143,13 +142,9 @@ impl VolumePlugin for IscsiPlugin {
         fs::write(&record, text).map_err(file_error("write", &record))?;
         let tools = &*self.tools;
         let device = disk
-            .attach(
-                tools,
-                &self.dev_disk_by_path_dir,
-                &volume.source,
-                &volume.secret,
-            )
+            .attach(tools, &self.devices, &volume.source, &volume.secret)
             .await?;
+        let device = self.devices.usable(device);
         if volume.is_block {
             return Ok(device);
         }
@@ -198,6 +193,9 @@ impl VolumePlugin for IscsiPlugin {
                     disk_mount::unmount(&*self.tools, &global).await?;
                 }
                 let _never_mounted = fs::remove_dir(&global);
+                if let Some(link) = self.devices.find(&disk.link_name()) {
+                    self.devices.remove(&*self.tools, &link).await?;
+                }
                 if !others.iter().any(|o| o.is_same_target(&disk)) {
                     disk.detach(&*self.tools).await?;
                 }

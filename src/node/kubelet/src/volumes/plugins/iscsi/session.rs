@@ -8,6 +8,7 @@ use kontiki_host::command::{CommandError, HostProgram};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::devices::ScsiDevices;
 use crate::pod::view::volume::IscsiSource;
 use crate::volumes::VolumeError;
 use crate::volumes::host_tools::HostTools;
@@ -18,7 +19,7 @@ const ISCSIADM: HostProgram = HostProgram {
 };
 const PORT_DEFAULT: u16 = 3260;
 /// The time for the device to appear after the login.
-const DEVICE_TIMEOUT: Duration = Duration::from_secs(10);
+const DEVICE_TIMEOUT: Duration = Duration::from_secs(30);
 const DEVICE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The settings of discovery and of sessions that a Secret can have.
 const CHAP_KEYS: [&str; 4] = ["username", "password", "username_in", "password_in"];
@@ -81,10 +82,10 @@ impl IscsiDisk {
         ["-m", "node", "-p", portal, "-T", iqn, "-I", interface]
     }
 
-    /// The file that udev creates for the disk.
-    fn device(&self, by_path: &Path) -> PathBuf {
+    /// The name of the link that udev creates for the disk.
+    pub(super) fn link_name(&self) -> String {
         let portal = self.portal.replace(['[', ']'], "");
-        by_path.join(format!("ip-{portal}-iscsi-{}-lun-{}", self.iqn, self.lun))
+        format!("ip-{portal}-iscsi-{}-lun-{}", self.iqn, self.lun)
     }
 
     /// Logs in to the target unless the device exists, and returns the device's path. `secret` has
@@ -92,12 +93,12 @@ impl IscsiDisk {
     pub(super) async fn attach(
         &self,
         tools: &dyn HostTools,
-        by_path: &Path,
+        devices: &ScsiDevices,
         source: &IscsiSource,
         secret: &HashMap<String, String>,
     ) -> Result<PathBuf, VolumeError> {
-        let device = self.device(by_path);
-        if device.exists() {
+        let name = self.link_name();
+        if let Some(device) = devices.find(&name) {
             return Ok(device);
         }
         let portal = &self.portal;
@@ -133,7 +134,7 @@ impl IscsiDisk {
         let set_chap = async |record: &[&str], prefix: &str| -> Result<(), CommandError> {
             set(record, &format!("{prefix}.authmethod"), "CHAP").await?;
             for key in CHAP_KEYS.map(|key| format!("{prefix}.{key}")) {
-                if let Some(value) = secret.get(&key) {
+                if let Some(value) = secret.get(&key).filter(|value| !value.is_empty()) {
                     set(record, &key, value).await?;
                 }
             }
@@ -164,16 +165,15 @@ impl IscsiDisk {
         let logged_in = login.await;
         logged_in.map_err(|e| failed("attach disk:", &e))?;
         let deadline = Instant::now() + DEVICE_TIMEOUT;
-        while !device.exists() {
-            if Instant::now() >= deadline {
-                let path = device.display();
-                let message =
-                    format!("Could not attach disk: Timeout after 10s: {path} is missing");
-                return Err(VolumeError::Invalid(message));
+        while Instant::now() < deadline {
+            if let Some(device) = devices.find(&name) {
+                return Ok(device);
             }
             tokio::time::sleep(DEVICE_POLL_INTERVAL).await;
         }
-        Ok(device)
+        Err(VolumeError::Invalid(format!(
+            "Could not attach disk: Timeout after {DEVICE_TIMEOUT:?}: {name} is missing in /dev/disk/by-path"
+        )))
     }
 
     /// Logs out of the target. A session that has already ended is not an error.

@@ -84,43 +84,78 @@ impl Mounts for FakeHost {
     }
 }
 
-#[tokio::test]
-async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
-    let dir = tempfile::tempdir().expect("a directory");
+const LINK: &str = "ip-10.0.0.1:3260-iscsi-iqn.x-lun-1";
+
+/// A plugin whose host is in `root`, and has a link with this name after the login.
+fn plugin_with_host(root: &Path, link: &str) -> (IscsiPlugin, Arc<FakeHost>) {
+    let by_path = root.join("dev/disk/by-path");
+    fs::create_dir_all(&by_path).expect("created");
+    std::os::unix::fs::symlink("../../sdb", by_path.join(link)).expect("linked");
     let host = Arc::new(FakeHost {
-        device: dir.path().join("ip-10.0.0.1:3260-iscsi-iqn.x-lun-1"),
+        device: root.join("dev/sdb"),
         mounts: FakeMounts::default(),
         calls: Mutex::default(),
     });
-    let root = KubeletRootDir::new(dir.path());
-    let mut plugin = IscsiPlugin::new(root, host.clone(), host.clone());
-    plugin.dev_disk_by_path_dir = dir.path().to_owned();
-    let source = IscsiSource {
-        target_portal: "10.0.0.1".into(),
-        iqn: "iqn.x".into(),
-        lun: 1,
-        ..IscsiSource::default()
+    let mut plugin = IscsiPlugin::new(KubeletRootDir::new(root), host.clone(), host.clone());
+    plugin.devices = ScsiDevices::below(root);
+    (plugin, host)
+}
+
+fn volumes_dir(plugin: &IscsiPlugin, uid: &str) -> PathBuf {
+    plugin.root.join("pods").join(uid).join("volumes")
+}
+
+async fn set_up(plugin: &IscsiPlugin, uid: &str, is_block: bool) -> PathBuf {
+    let mut pod = Pod::default();
+    pod.metadata.uid = uid.to_owned();
+    let context = VolumeContext {
+        pod: &pod,
+        volumes_dir: volumes_dir(plugin, uid),
+        config_maps_and_secrets: &ConfigObjects::default(),
+        downward_api: &DownwardContext::default(),
+        terminating: &CancellationToken::new(),
     };
-    let volumes_dir = |uid: &str| dir.path().join("pods").join(uid).join("volumes");
-    let set_up = async |uid: &str| {
-        let mut pod = Pod::default();
-        pod.metadata.uid = uid.to_owned();
-        let context = VolumeContext {
-            pod: &pod,
-            volumes_dir: volumes_dir(uid),
-            config_maps_and_secrets: &ConfigObjects::default(),
-            downward_api: &DownwardContext::default(),
-            terminating: &CancellationToken::new(),
-        };
-        let volume = IscsiVolume {
-            source: source.clone(),
-            options: Vec::new(),
-            read_only: false,
-            is_block: false,
-            secret: HashMap::new(),
-        };
-        plugin.set_up(&context, "v", &volume).await.expect("set up")
+    let volume = IscsiVolume {
+        source: IscsiSource {
+            target_portal: "10.0.0.1".into(),
+            iqn: "iqn.x".into(),
+            lun: 1,
+            ..IscsiSource::default()
+        },
+        options: Vec::new(),
+        read_only: false,
+        is_block,
+        secret: HashMap::new(),
     };
+    plugin.set_up(&context, "v", &volume).await.expect("set up")
+}
+
+#[tokio::test]
+async fn a_disk_that_multipathd_holds_is_used_through_its_map_and_removed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (plugin, host) = plugin_with_host(dir.path(), &format!("pci-0000:05:00.0-{LINK}"));
+    let sys = dir.path().join("sys/block/sdb");
+    let map = sys.join("holders/dm-3/dm");
+    fs::create_dir_all(&map).expect("created");
+    fs::create_dir(sys.join("device")).expect("created");
+    fs::write(map.join("uuid"), "mpath-36001405\n").expect("written");
+    fs::write(map.join("name"), "mpatha\n").expect("written");
+    let device = set_up(&plugin, "a", true).await;
+    assert_eq!(device, dir.path().join("dev/mapper/mpatha"));
+
+    host.calls.lock().clear();
+    let volumes = volumes_dir(&plugin, "a");
+    plugin.tear_down("a", &volumes).await.expect("torn down");
+    assert_eq!(host.calls.lock()[0], "multipath -f mpatha");
+    assert_eq!(fs::read(sys.join("device/delete")).expect("written"), b"1");
+}
+
+#[tokio::test]
+async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (plugin, host) = plugin_with_host(dir.path(), LINK);
+    let volumes_dir = |uid: &str| volumes_dir(&plugin, uid);
+    let set_up = async |uid: &str| set_up(&plugin, uid, false).await;
     let first = set_up("a").await;
     assert!(host.mounts.is_mounted(&first).expect("listed"));
     set_up("b").await;
@@ -180,7 +215,9 @@ async fn without_iscsiadm_attach_fails_with_a_message_and_detach_succeeds() {
     let dir = tempfile::tempdir().expect("a directory");
     let (source, secret) = (IscsiSource::default(), HashMap::new());
     let disk = IscsiDisk::new(&source).expect("a disk");
-    let refused = disk.attach(&NoTools, dir.path(), &source, &secret).await;
+    let refused = disk
+        .attach(&NoTools, &ScsiDevices::below(dir.path()), &source, &secret)
+        .await;
     let message = refused.expect_err("there is no initiator").to_string();
     assert!(
         message.starts_with("iscsi: iscsiadm is not installed"),
