@@ -38,7 +38,7 @@ const NODE_NAME: &str = "node1";
 const POD_UID: &str = "0b1f3c52-7d5e-4f0a-9a51-3f6c1d2e8b47";
 const BUSYBOX: &str = "/bin/busybox";
 /// Small, so that the log is soon rotated.
-const LOG_BYTES_MAX: u64 = 4096;
+const LOG_BYTES_MAX: u64 = 8192;
 const WEB_PORT: u16 = 8123;
 
 /// The pod source of a kubelet that has not synced with the API server yet.
