@@ -85,16 +85,35 @@ fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<AwsCredential>, S
     })
 }
 
-/// The credentials in one section of an INI file.
+/// The text before a comment, which follows a space or the name of a section.
+fn without_comment(line: &str) -> &str {
+    let mut starts = line.match_indices(['#', ';']).map(|(at, _)| at);
+    let start = starts.find(|at| line[..*at].ends_with([' ', '\t', ']']));
+    line[..start.unwrap_or(line.len())].trim()
+}
+
+/// A value without its comment and its quotes. Quotes at both ends leave no room for a comment.
+fn unquoted(value: &str) -> &str {
+    let quoted = [value, without_comment(value)]
+        .into_iter()
+        .find_map(|text| {
+            let quote = text.chars().next().filter(|c| ['"', '\''].contains(c))?;
+            text[1..].strip_suffix(quote)
+        });
+    quoted.unwrap_or_else(|| without_comment(value))
+}
+
+/// The credentials in one section of an INI file, in the forms that AWS's SDK for Go reads.
 fn parse(text: &str, profile: &str) -> Option<AwsCredential> {
     let mut is_in_profile = false;
     let (mut id, mut secret, mut token) = (None, None, None);
-    for line in text.lines().map(str::trim) {
-        if let Some(section) = line.strip_prefix('[').and_then(|l| l.strip_suffix(']')) {
+    for line in text.lines() {
+        let section = without_comment(line).strip_prefix('[');
+        if let Some(section) = section.and_then(|l| l.strip_suffix(']')) {
             is_in_profile = section.trim() == profile;
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_in_profile) {
-            let value = Some(value.trim().to_owned());
-            match key.trim() {
+        } else if let Some((key, value)) = line.split_once(['=', ':']).filter(|_| is_in_profile) {
+            let value = Some(unquoted(value.trim()).to_owned());
+            match key.trim().to_ascii_lowercase().as_str() {
                 "aws_access_key_id" => id = value,
                 "aws_secret_access_key" => secret = value,
                 "aws_session_token" => token = value,
@@ -148,5 +167,12 @@ mod tests {
         ]);
         assert!(e.expect_err("no secret").contains("[other]"));
         assert!(find_with_env(&[("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent")]).is_err());
+    }
+
+    #[test]
+    fn comments_quotes_colons_and_capitals_are_read() {
+        let text = "[default] # ours\r\nAWS_ACCESS_KEY_ID: 'id' ; rotated\r\naws_secret_access_key = \"s #:=\"\r\n;aws_session_token = t\r\n";
+        let c = parse(text, "default").expect("found");
+        assert_eq!((&*c.key_id, &*c.secret_key, c.token), ("id", "s #:=", None));
     }
 }
