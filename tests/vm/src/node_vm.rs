@@ -364,6 +364,8 @@ pub struct NodeVm {
     mac: String,
     /// By default UEFI.
     pub firmware: Firmware,
+    /// Whether it starts with its [card](NodeVm::card), as it does by default.
+    pub has_card: bool,
     /// Further arguments of QEMU.
     pub arguments: Vec<String>,
 }
@@ -394,6 +396,7 @@ impl NodeVm {
             netdev,
             mac: "52:54:00:00:00:01".to_owned(),
             firmware: Firmware::Uefi,
+            has_card: true,
             arguments: Vec::new(),
         };
         vm.set_config(config)?;
@@ -415,6 +418,11 @@ impl NodeVm {
     /// A path in the machine's temporary directory, where `disk` is its boot disk.
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
+    }
+
+    /// The network card, as a device of QEMU.
+    pub fn card(&self) -> String {
+        format!("virtio-net-pci,netdev=n,mac={}", self.mac)
     }
 
     /// Adds arguments of QEMU, which are separated by spaces.
@@ -587,9 +595,11 @@ impl NodeVm {
     /// The volume with the machine config, the network card, and what was added.
     fn devices(&self) -> Vec<String> {
         let seed = drive(&self.file("seed"), ",readonly=on");
-        let nic = format!("virtio-net-pci,netdev=n,mac={}", self.mac);
-        let own = ["-drive", &seed, "-netdev", &self.netdev, "-device", &nic];
-        [&own.map(str::to_owned)[..], &self.arguments].concat()
+        let mut own = Vec::from(["-drive", &seed, "-netdev", &self.netdev].map(str::to_owned));
+        if self.has_card {
+            own.extend(["-device".to_owned(), self.card()]);
+        }
+        [&own[..], &self.arguments].concat()
     }
 }
 

@@ -13,6 +13,7 @@ mod hypervisor;
 mod long;
 // Tests that call every type of Kubernetes Service.
 mod services;
+mod unfriendly;
 
 use long::CLUSTER_TIMEOUT;
 

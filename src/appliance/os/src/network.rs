@@ -136,6 +136,11 @@ impl NetworkManager {
             let (config, attempt) = (NetworkConfig::default(), tasks.child());
             let network = NetworkManager::start(&config, None, links, &attempt).await?;
             if network.wait_for_address().await.is_ok() {
+                // The tasks of a group end when it is dropped.
+                tasks.spawn("links", async move {
+                    attempt.token().cancelled().await;
+                    attempt.stop().await;
+                });
                 return Ok(network);
             }
             attempt.stop().await;
