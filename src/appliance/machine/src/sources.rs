@@ -123,8 +123,8 @@ pub struct ConfigCandidate {
 }
 
 impl ConfigCandidate {
-    /// Whether it is user data for cloud-init, such as hypervisors attach by default: its first line
-    /// has one of that program's formats, and it does not name the kind of a machine config.
+    /// Whether it is user data for cloud-init, such as hypervisors attach by default: its first
+    /// line has one of that program's formats, and it does not name the kind of a machine config.
     pub fn is_for_cloud_init(&self) -> bool {
         const STARTS: [&str; 6] = [
             "#cloud-",
