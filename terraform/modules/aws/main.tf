@@ -185,7 +185,7 @@ module "fixed" {
   source  = "../fixed"
   masters = var.masters
   workers = var.workers
-  ids     = { masters = aws_instance.master[*].id }
+  ids     = { masters = aws_instance.master[*].id, workers = [for i in range(var.workers) : aws_autoscaling_group.workers.id] }
   values = {
     name             = var.name
     network          = var.network

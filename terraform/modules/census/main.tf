@@ -12,7 +12,7 @@ variable "size" {
 }
 
 variable "ids" {
-  description = "The ids of the members; none if the cloud creates them"
+  description = "The ids of the members"
   type        = list(string)
 }
 
@@ -30,7 +30,7 @@ variable "confirmation" {
 resource "terraform_data" "member" {
   count            = var.size
   input            = var.now
-  triggers_replace = length(var.ids) == 0 ? null : var.ids[count.index]
+  triggers_replace = var.ids[count.index]
 
   lifecycle {
     ignore_changes = [input]

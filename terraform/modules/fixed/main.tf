@@ -20,8 +20,8 @@ variable "workers" {
 }
 
 variable "ids" {
-  description = "The ids of the resources that hold the data of masters, of workers outside of an instance group, and of file servers"
-  type        = object({ masters = list(string), workers = optional(list(string), []), file_servers = optional(list(string), []) })
+  description = "The ids of the resources that hold the data of each master, worker and file server; for a worker that may be its instance group"
+  type        = object({ masters = list(string), workers = list(string), file_servers = optional(list(string), []) })
 }
 
 variable "now" {

@@ -207,7 +207,11 @@ module "fixed" {
   source  = "../fixed"
   masters = var.masters
   workers = var.workers
-  ids     = { masters = google_compute_instance.master[*].id, file_servers = google_filestore_instance.volumes[*].id }
+  ids = {
+    masters      = google_compute_instance.master[*].id
+    workers      = [for i in range(var.workers) : google_compute_region_instance_group_manager.workers.id]
+    file_servers = google_filestore_instance.volumes[*].id
+  }
   values = {
     name                = var.name
     network             = var.network

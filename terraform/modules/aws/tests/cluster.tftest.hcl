@@ -199,6 +199,15 @@ run "range_named_twice" {
   }
 }
 
+run "group_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [aws_autoscaling_group.workers]
+  }
+}
+
 run "plan_again" {
   command = plan
 

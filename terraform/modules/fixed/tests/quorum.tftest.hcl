@@ -8,7 +8,7 @@ variables {
 run "one" {
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "1"
   }
 
@@ -23,7 +23,7 @@ run "the_only_one_replaced" {
 
   variables {
     masters = 1
-    ids     = { masters = ["x"] }
+    ids     = { masters = ["x"], workers = ["w"] }
     now     = "2"
   }
 
@@ -38,7 +38,7 @@ run "replaced_and_raised" {
 
   variables {
     masters = 3
-    ids     = { masters = ["x", "b", "c"] }
+    ids     = { masters = ["x", "b", "c"], workers = ["w"] }
     now     = "3"
   }
 
@@ -51,7 +51,7 @@ run "replaced_and_raised" {
 run "raised_to_three" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "b", "c"] }
+    ids     = { masters = ["a", "b", "c"], workers = ["w"] }
     now     = "4"
   }
 
@@ -66,7 +66,7 @@ run "lowered_to_the_first_number" {
 
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "5"
   }
 
@@ -81,7 +81,7 @@ run "two_replaced" {
 
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "y"] }
+    ids     = { masters = ["a", "x", "y"], workers = ["w"] }
     now     = "6"
   }
 
@@ -94,7 +94,7 @@ run "two_replaced" {
 run "one_replaced" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "c"] }
+    ids     = { masters = ["a", "x", "c"], workers = ["w"] }
     now     = "7"
   }
 
@@ -107,7 +107,7 @@ run "one_replaced" {
 run "the_next_replaced" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "y"] }
+    ids     = { masters = ["a", "x", "y"], workers = ["w"] }
     now     = "8"
   }
 
@@ -120,7 +120,7 @@ run "the_next_replaced" {
 run "raised_to_five" {
   variables {
     masters = 5
-    ids     = { masters = ["a", "x", "y", "d", "e"] }
+    ids     = { masters = ["a", "x", "y", "d", "e"], workers = ["w"] }
     now     = "9"
   }
 
@@ -135,7 +135,7 @@ run "one_of_five" {
 
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "10"
   }
 
@@ -150,7 +150,7 @@ run "lowered_and_replaced" {
 
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "z"] }
+    ids     = { masters = ["a", "x", "z"], workers = ["w"] }
     now     = "11"
   }
 
@@ -163,7 +163,7 @@ run "lowered_and_replaced" {
 run "three_of_five" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "y"] }
+    ids     = { masters = ["a", "x", "y"], workers = ["w"] }
     now     = "12"
   }
 
@@ -178,7 +178,7 @@ run "one_of_three" {
 
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "13"
   }
 
@@ -191,7 +191,7 @@ run "one_of_three" {
 run "confirmed" {
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "14"
   }
 
@@ -208,7 +208,7 @@ run "confirmed" {
 run "stays_at_one" {
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "15"
   }
 
@@ -221,7 +221,7 @@ run "stays_at_one" {
 run "raised_again" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "b", "c"] }
+    ids     = { masters = ["a", "b", "c"], workers = ["w"] }
     now     = "16"
   }
 
@@ -236,7 +236,7 @@ run "the_confirmation_counted_once" {
 
   variables {
     masters = 1
-    ids     = { masters = ["a"] }
+    ids     = { masters = ["a"], workers = ["w"] }
     now     = "17"
   }
 

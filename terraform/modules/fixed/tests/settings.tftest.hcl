@@ -1,7 +1,7 @@
 variables {
   masters = 1
   workers = 1
-  ids     = { masters = ["a"] }
+  ids     = { masters = ["a"], workers = ["w"] }
 }
 
 run "created" {

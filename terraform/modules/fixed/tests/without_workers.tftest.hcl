@@ -8,7 +8,7 @@ variables {
 run "three" {
   variables {
     masters = 3
-    ids     = { masters = ["a", "b", "c"] }
+    ids     = { masters = ["a", "b", "c"], workers = [] }
     now     = "1"
   }
 
@@ -23,7 +23,7 @@ run "one_replaced" {
 
   variables {
     masters = 3
-    ids     = { masters = ["a", "x", "c"] }
+    ids     = { masters = ["a", "x", "c"], workers = [] }
     now     = "2"
   }
 

@@ -170,6 +170,15 @@ run "autoscaled" {
   }
 }
 
+run "group_replaced" {
+  command         = plan
+  expect_failures = [output.endpoint]
+
+  plan_options {
+    replace = [google_compute_region_instance_group_manager.workers]
+  }
+}
+
 run "plan_again" {
   command = plan
 
