@@ -62,7 +62,9 @@ locals {
     name => merge(try(var.settings[name], {}), try(local.master_settings[name], {}), try(var.config[name], {}))
   }
   labels = merge(try(var.settings.node.labels, {}), try(var.config.node.labels, {}))
-  document = merge(var.config, local.sections, {
+  # A worker refuses a config with Addons.
+  config = { for name, section in var.config : name => section if var.role != "worker" || name != "addons" }
+  document = merge(local.config, local.sections, {
     apiVersion = "kontiki.dev/v1"
     kind       = "MachineConfig"
     role       = var.role

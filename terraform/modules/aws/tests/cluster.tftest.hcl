@@ -182,7 +182,7 @@ run "large_config" {
   expect_failures = [aws_instance.master]
 
   variables {
-    config = { addons = { large = join("", [for i in range(9) : replace(format("%01000d", 0), "0", "ä")]) } }
+    config = { addons = { large = join("", [for i in range(9) : replace(format("# %0998d", 0), "0", "ä")]) } }
   }
 }
 

@@ -143,7 +143,7 @@ run "large_config" {
   expect_failures = [google_compute_instance.master]
 
   variables {
-    config = { addons = { large = join("", [for i in range(270) : format("%01000d", i)]) } }
+    config = { addons = { large = join("", [for i in range(270) : format("# %0998d", i)]) } }
   }
 }
 

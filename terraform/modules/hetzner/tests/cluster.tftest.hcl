@@ -178,7 +178,7 @@ run "large_config" {
   expect_failures = [hcloud_server.master]
 
   variables {
-    config = { addons = { large = join("", [for i in range(33) : format("%01000d", i)]) } }
+    config = { addons = { large = join("", [for i in range(33) : format("# %0998d", i)]) } }
   }
 }
 

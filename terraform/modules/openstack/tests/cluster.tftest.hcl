@@ -138,7 +138,7 @@ run "large_config" {
   expect_failures = [openstack_compute_instance_v2.master]
 
   variables {
-    config = { addons = { large = join("", [for i in range(50) : format("%01000d", i)]) } }
+    config = { addons = { large = join("", [for i in range(50) : format("# %0998d", i)]) } }
   }
 }
 
