@@ -13,8 +13,10 @@ use xtask::process::{Run, command};
 // Applies the module for AWS to an emulator, and boots its machines.
 mod aws;
 mod libvirt;
-// Plans the modules on the state of those of 0.1.
+// Plans the modules on the state of earlier versions.
 mod moved;
+mod noise;
+mod refusals;
 
 /// Where `terraform init` finds providers.
 #[derive(Clone, Copy)]
@@ -163,8 +165,10 @@ fn the_modules_are_formatted_and_valid_and_pass_their_tests() -> Result<()> {
                 .run()?;
         }
     }
-    modules.init("modules/fixed", Providers::Conda)?;
-    (modules.terraform("/proc/self/ns/net", "modules/fixed", "test")).run()?;
+    for module in ["modules/fixed", "modules/lan"] {
+        modules.init(module, Providers::Conda)?;
+        (modules.terraform("/proc/self/ns/net", module, "test")).run()?;
+    }
     modules.check("aws", Providers::Conda)?;
     modules.check("google", Providers::Conda)
 }
@@ -191,7 +195,10 @@ fn the_machine_config_is_valid_and_has_the_settings_of_the_module_and_of_the_use
             "master_token": "123456.1234567890123456", "worker_token": "true00.0123456789abcdef",
         },
         "settings": {"node": {"ip": "10.0.0.10"}, "cloud": {"name": "hetzner"}, "backups": {}},
-        "config": {"cloud": {"providerID": "own"}, "registries": {"docker.io": {}}},
+        "config": {
+            "cloud": {"providerID": "own"}, "registries": {"docker.io": {}},
+            "addons": {"shop": "kind: Namespace"},
+        },
     });
     let modules = Modules::copy()?;
     for role in ["master", "worker"] {
@@ -202,6 +209,7 @@ fn the_machine_config_is_valid_and_has_the_settings_of_the_module_and_of_the_use
         assert_eq!(config.cluster.init, None);
         assert_eq!(LaunchSpec::of(&config).arguments[0], "join");
         assert!(config.registries.contains_key("docker.io"));
+        assert_eq!(config.addons.contains_key("shop"), role == "master");
         let set = Vec::from_iter(
             config
                 .settings

@@ -10,11 +10,13 @@ use kontiki_vm::node_vm::{self, Lan};
 use kontiki_vm::print_line;
 use xtask::process::Run;
 
-use super::{Modules, Providers};
+use super::{Modules, Providers, noise};
 
 const TIMEOUT: Duration = Duration::from_mins(15);
 /// moto returns neither the descriptions of rules between groups, nor the groups of an instance.
 const UNREPORTED_FIELDS: [&str; 2] = ["description", "vpc_security_group_ids"];
+/// The size that a virtual machine gives its disk.
+const DISK_GIB: usize = 8;
 const ROOT: &str = "cluster";
 /// The load balancer of moto does not exist, so the master's address replaces it.
 const BOOTSTRAP: &str = r#"touch waiting; exec "$KONTIKI" $(echo "$@" | sed 's/--server [^ ]*/--server 10.0.0.10:6443/')"#;
@@ -56,6 +58,10 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     run_until("curl -sf --noproxy '*' http://127.0.0.1:5000/moto-api/")?;
     run_until(&format!("{} machine init --terraform", kontiki.display()))?;
     modules.init(ROOT, Providers::Conda)?;
+    let mut vms = [lan.create_vm(10, "")?, lan.create_vm(20, "")?];
+    for vm in &vms {
+        noise::write_with_image(&vm.file("disk"), DISK_GIB, &image.disk)?;
+    }
 
     let mut apply = terraform("apply -auto-approve -var image=ami-12c6146b").spawn()?;
     run_until(&format!(
@@ -64,7 +70,6 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
     ))?;
     anyhow::ensure!(apply.try_wait()?.is_none(), "terraform has failed");
     let _metadata = lan.spawn(&format!("{bin}/python {}/metadata.py", dir.display()))?;
-    let mut vms = [lan.create_vm(10, "")?, lan.create_vm(20, "")?];
     let mut machines = Vec::new();
     for vm in &mut vms {
         vm.arguments
@@ -114,13 +119,21 @@ fn one_apply_ends_in_a_ready_cluster_whose_workers_have_no_token() -> Result<()>
         "terraform_data: delete,create",
     ];
     assert_eq!(changes, group);
+
+    let master = "plan -var image=ami-12c6146b -replace=module.cluster.aws_instance.master[0]";
+    let refusal = terraform(master).read().expect_err("a refusal");
+    assert!(format!("{refusal:#}").contains("keeps 0 of 1 masters"));
     Ok(())
 }
 
 /// The type and the actions of each resource that a plan changes, apart from updates of
-/// [`UNREPORTED_FIELDS`].
+/// [`UNREPORTED_FIELDS`] and the count of machines.
 fn changed_resources(plan: &Value) -> Vec<String> {
     let resources = plan["resource_changes"].as_array().into_iter().flatten();
+    let resources = resources.filter(|resource| {
+        let address = resource["address"].as_str().unwrap_or_default();
+        !address.contains(".module.census[")
+    });
     let changed = resources.filter_map(|resource| {
         let (kind, change) = (resource["type"].as_str()?, &resource["change"]);
         let actions = change["actions"]

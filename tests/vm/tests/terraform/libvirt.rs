@@ -8,9 +8,10 @@ use kontiki_vm::Accelerator;
 use kontiki_vm::node_vm::{self, Lan, retry_until};
 use xtask::process::{Run, command};
 
-use super::{Modules, Providers};
+use super::{Modules, Providers, noise};
 
 const TIMEOUT: Duration = Duration::from_mins(10);
+const DISK_GIB: usize = 4;
 const ROOT: &str = "cluster";
 /// The image of every node's sandboxes. The module's default is in a registry.
 const PAUSE_IMAGE: &str = concat!("localhost/kontiki-pause:", env!("CARGO_PKG_VERSION"));
@@ -28,6 +29,7 @@ fn one_apply_ends_in_a_cluster_that_serves_grows_and_is_destroyed() -> Result<()
     let variables = json!({
         "uri": uri.as_str(), "program": kontiki.display().to_string(), "pause_image": PAUSE_IMAGE,
         "image": dir.join("kontiki.qcow2").display().to_string(),
+        "disk_gib": DISK_GIB,
         "emulate": node_vm::detect_accelerator(&image.kernel)? != Accelerator::Kvm,
     });
     for (name, text) in [
@@ -59,7 +61,12 @@ fn one_apply_ends_in_a_cluster_that_serves_grows_and_is_destroyed() -> Result<()
         dir.display()
     ))?;
     let disk = image.disk.display();
-    run(&format!("qemu-img convert -O qcow2 {disk} kontiki.qcow2"))?;
+    // What neither the image nor its machine has written is read from the backing file.
+    noise::write(&dir.join("noise"), DISK_GIB)?;
+    run(&format!(
+        "qemu-img convert -O qcow2 {disk} kontiki.qcow2; qemu-img resize kontiki.qcow2 {DISK_GIB}G; \
+         qemu-img rebase -u -F raw -b $PWD/noise kontiki.qcow2"
+    ))?;
     run_until("virsh version", "QEMU")?;
     run("virsh pool-create-as default dir --target $PWD/pool; kontiki machine init --terraform")?;
     modules.init(ROOT, Providers::Registry)?;
@@ -91,6 +98,16 @@ fn one_apply_ends_in_a_cluster_that_serves_grows_and_is_destroyed() -> Result<()
     assert_eq!(run(machines)?, before);
     let node = run("kubectl get nodes kontiki-worker-2")?;
     assert!(node.contains(" Ready"), "{node}");
+    for (plan, reason) in [
+        ("plan -var workers=1", "deletes 1 of the nodes"),
+        (
+            r#"plan -var workers=2 -replace=module.cluster.libvirt_volume.image["master-1"]"#,
+            "keeps 0 of 1 masters",
+        ),
+    ] {
+        let refusal = terraform(plan).read().expect_err("a refusal");
+        assert!(format!("{refusal:#}").contains(reason), "{refusal:#}");
+    }
 
     // libvirt's client of the guest agent, and the address of Ingresses without its first node.
     let addresses = run("virsh -q domifaddr --source agent kontiki-worker-1")?;

@@ -20,6 +20,8 @@ variable "program" {}
 
 variable "image" {}
 
+variable "disk_gib" {}
+
 variable "emulate" {}
 
 variable "pause_image" {}
@@ -36,6 +38,7 @@ module "cluster" {
   pause_image       = var.pause_image
   masters           = 1
   workers           = var.workers
+  disk_gib          = var.disk_gib
   vcpus             = 1
   master_memory_mib = 1024
   worker_memory_mib = 1024

@@ -1,4 +1,4 @@
-//! The modules take over the resources that those of 0.1 have created.
+//! The modules take over the resources that those of earlier versions have created.
 
 use std::collections::BTreeSet;
 
@@ -8,17 +8,18 @@ use xtask::process::{Run, command};
 
 use super::{Modules, Providers};
 
-/// The last commit with the modules of 0.1.
-const COMMIT: &str = "de2cc55b";
+/// The last commits with the modules of these versions.
+const VERSION_0_1: &str = "de2cc55b";
+const VERSION_0_2: &str = "34124078";
 
 /// Applies the earlier module to a mock, and returns the resources that a plan of the present one
 /// would delete. A mock replaces nothing, so these are the ones without a new address.
-fn deleted_resources(name: &str, providers: Providers) -> Result<BTreeSet<String>> {
+fn deleted_resources(commit: &str, name: &str, providers: Providers) -> Result<BTreeSet<String>> {
     let (modules, module) = (Modules::copy()?, format!("modules/{name}"));
     let archive = modules.path("earlier.tar");
-    let mut git = command("git", &format!("archive {COMMIT} terraform/modules -o"));
+    let mut git = command("git", &format!("archive {commit} terraform/modules -o"));
     (git.arg(&archive).current_dir(xtask::repository()).run())
-        .context("the modules of 0.1 are not in this clone: run `git fetch --unshallow`")?;
+        .context("the earlier modules are not in this clone: run `git fetch --unshallow`")?;
     (command("tar", "xf")
         .arg(&archive)
         .current_dir(modules.path(".")))
@@ -27,6 +28,11 @@ fn deleted_resources(name: &str, providers: Providers) -> Result<BTreeSet<String
     let file = modules.path(&module).join("tests/cluster.tftest.hcl");
     let tests = std::fs::read_to_string(&file)?;
     let (mocks_and_variables, _) = tests.split_once("\nrun ").context("a run")?;
+    // The defaults of these have changed.
+    let as_earlier = match commit {
+        VERSION_0_1 => "public_addresses = true\npublic_api = true",
+        _ => "public_api = true",
+    };
     let runs = format!(
         r#"
 run "earlier" {{
@@ -41,10 +47,9 @@ run "present" {{
   command   = plan
   state_key = "cluster"
   variables {{
-    image            = "first"
-    release          = null
-    public_addresses = true
-    public_api       = true
+    image   = "first"
+    release = null
+    {as_earlier}
   }}
 }}
 "#
@@ -68,7 +73,7 @@ run "present" {{
 
 fn assert_deletes_only(name: &str, providers: Providers, expected: &[&str]) -> Result<()> {
     assert_eq!(
-        Vec::from_iter(deleted_resources(name, providers)?),
+        Vec::from_iter(deleted_resources(VERSION_0_1, name, providers)?),
         expected,
         "{name}"
     );
@@ -95,4 +100,20 @@ fn the_resources_of_0_1_are_moved_on_hetzner_cloud_and_openstack() -> Result<()>
         "openstack_networking_secgroup_rule_v2.clients",
     ];
     assert_deletes_only("openstack", Providers::Registry, &replaced)
+}
+
+#[test]
+fn a_state_of_0_2_is_planned_without_a_refusal_or_a_deletion() -> Result<()> {
+    for (name, providers) in [
+        ("aws", Providers::Conda),
+        ("google", Providers::Conda),
+        ("hetzner", Providers::Registry),
+        ("libvirt", Providers::Registry),
+        ("openstack", Providers::Registry),
+        ("proxmox", Providers::Registry),
+    ] {
+        let deleted = deleted_resources(VERSION_0_2, name, providers)?;
+        assert_eq!(deleted, BTreeSet::new(), "{name}");
+    }
+    Ok(())
 }
