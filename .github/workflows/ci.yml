@@ -47,11 +47,13 @@ jobs:
     # The make targets install Debian's packages, and build images from them.
     container:
       image: rust:1-bookworm
-      options: ${{ matrix.options }}
+      options: ${{ matrix.options }} --volume /usr:/runner/usr
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - if: matrix.target != 'docs'
+        uses: ./.github/actions/free-disk
       - uses: actions/cache@v5
         with:
           path: ~/.cache/kontiki

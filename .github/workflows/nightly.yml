@@ -50,6 +50,7 @@ jobs:
       options: >-
         --init --privileged --cgroupns host
         --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /tmp
+        --volume /usr:/runner/usr
     # Without a cache: these builds would displace those that each change waits for.
     steps:
       - uses: actions/checkout@v5
@@ -57,6 +58,7 @@ jobs:
           persist-credentials: false
           # An upgrade test builds the previous release.
           fetch-depth: 0
+      - uses: ./.github/actions/free-disk
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba

@@ -30,12 +30,13 @@ jobs:
     environment: release
     container:
       image: rust:1-bookworm
-      options: --init
+      options: --init --volume /usr:/runner/usr
     # Without a cache: a release is built from its sources alone.
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: ./.github/actions/free-disk
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
