@@ -294,6 +294,21 @@ impl MachineService {
     }
 }
 
+/// Protobuf sends a missing string as an empty one.
+impl From<BootstrapRequest> for InitConfig {
+    fn from(request: BootstrapRequest) -> InitConfig {
+        let secret = |text: String| (!text.is_empty()).then(|| text.into());
+        InitConfig {
+            ca: secret(request.ca_key).map(|key| KeyPair {
+                certificate: request.ca_certificate,
+                key,
+            }),
+            master_token: secret(request.master_token),
+            worker_token: secret(request.worker_token),
+        }
+    }
+}
+
 /// The next message of an upload; `None` at its end.
 async fn next_message<T>(
     messages: &mut (impl Stream<Item = Result<T, Status>> + Unpin),
@@ -356,16 +371,7 @@ impl Machine for MachineService {
         &self,
         request: Request<BootstrapRequest>,
     ) -> Result<Response<BootstrapResponse>, Status> {
-        let request = request.into_inner();
-        let init = InitConfig {
-            ca: Some(KeyPair {
-                certificate: request.ca_certificate,
-                key: request.ca_key.into(),
-            }),
-            master_token: Some(request.master_token.into()),
-            worker_token: Some(request.worker_token.into()),
-        };
-        let result = self.machine.bootstrap(init);
+        let result = self.machine.bootstrap(request.into_inner().into());
         result.map_err(Status::failed_precondition)?;
         Ok(Response::new(BootstrapResponse {}))
     }

@@ -76,6 +76,9 @@ pub enum ClientError {
     /// The files of an image do not match its manifest.
     #[error(transparent)]
     Release(#[from] ReleaseError),
+    /// There is no randomness for a token.
+    #[error("cannot create a token")]
+    Token(#[source] kontiki_pki::Error),
     /// The machine refused the call.
     #[error("{0}")]
     Refused(String),
@@ -266,22 +269,14 @@ impl MachineClient {
         Ok(self.0.install(request).await?.into_inner().message)
     }
 
-    /// Bootstraps a new cluster on the machine. `init` has its CA and join tokens; missing ones are
-    /// sent empty, and refused.
+    /// Bootstraps a new cluster on the machine. `init` has its CA, which is required, and its join
+    /// tokens.
     ///
     /// # Errors
     /// See [`MachineClient::status`].
     pub async fn bootstrap(&mut self, init: &InitConfig) -> Result<(), ClientError> {
-        let text = |secret: &Option<SecretString>| {
-            secret.as_ref().map_or("", SecretString::expose).to_owned()
-        };
-        let ca = init.ca.as_ref();
-        let request = BootstrapRequest {
-            ca_certificate: ca.map_or("", |c| &c.certificate).to_owned(),
-            ca_key: ca.map_or("", |c| c.key.expose()).to_owned(),
-            master_token: text(&init.master_token),
-            worker_token: text(&init.worker_token),
-        };
+        let version = self.status().await?.version;
+        let request = bootstrap_request(init, &version).map_err(ClientError::Token)?;
         self.0.bootstrap(with_timeout(request)).await?;
         Ok(())
     }
@@ -505,4 +500,26 @@ fn with_timeout<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(CALL_TIMEOUT);
     request
+}
+
+/// The request for a machine of this version. One of 0.2 does not start with an empty token, so it
+/// gets a random one, which is kept nowhere else.
+pub(super) fn bootstrap_request(
+    init: &InitConfig,
+    version: &str,
+) -> Result<BootstrapRequest, kontiki_pki::Error> {
+    let token = |token: &Option<SecretString>| match token {
+        Some(token) => Ok(token.expose().to_owned()),
+        None if version.starts_with("0.2.") => {
+            kontiki_pki::BootstrapToken::random().map(|token| token.text())
+        }
+        None => Ok(String::new()),
+    };
+    let ca = init.ca.as_ref();
+    Ok(BootstrapRequest {
+        ca_certificate: ca.map_or("", |c| &c.certificate).to_owned(),
+        ca_key: ca.map_or("", |c| c.key.expose()).to_owned(),
+        master_token: token(&init.master_token)?,
+        worker_token: token(&init.worker_token)?,
+    })
 }

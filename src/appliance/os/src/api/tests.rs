@@ -42,6 +42,26 @@ impl MachineControl for FakeMachine {
     }
 }
 
+#[test]
+fn a_cluster_is_bootstrapped_without_a_token_for_further_masters() {
+    let init = InitConfig {
+        ca: Some(KeyPair {
+            certificate: "CERT".into(),
+            key: "KEY".into(),
+        }),
+        master_token: None,
+        worker_token: Some("worker.0123456789abcdef".into()),
+    };
+    let request =
+        |init: &InitConfig, version| client::bootstrap_request(init, version).expect("a request");
+    for init in [&init, &InitConfig::default()] {
+        assert_eq!(InitConfig::from(request(init, "0.3.0")), *init);
+    }
+    let old = request(&init, "0.2.0");
+    assert!(kontiki_pki::BootstrapToken::parse(&old.master_token).is_some());
+    assert_eq!(old.worker_token, "worker.0123456789abcdef");
+}
+
 #[tokio::test]
 #[ignore = "needs root"]
 async fn only_administrators_have_access() {
