@@ -3,12 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use kontiki_api::view;
 use kontiki_pki::Identity;
 use kontiki_schema::yaml;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::SetupError;
 
@@ -88,6 +87,38 @@ struct User {
     client_key_data: Option<String>,
     client_key: Option<String>,
     token: Option<String>,
+    #[serde(rename = "tokenFile")]
+    token_file: Option<String>,
+    exec: Option<IgnoredAny>,
+    auth_provider: Option<IgnoredAny>,
+}
+
+impl User {
+    /// As in client-go, the file takes precedence if it can be read.
+    fn token(&self, dir: &Path) -> Result<Option<String>, KubeconfigError> {
+        let inline = non_empty(self.token.as_deref());
+        let file = non_empty(self.token_file.as_deref());
+        match file.map(|file| read_file("tokenFile", dir.join(file))) {
+            Some(Ok(text)) => Ok(non_empty(Some(&text)).or(inline).map(str::to_owned)),
+            Some(Err(error)) if inline.is_none() => Err(error),
+            _ => Ok(inline.map(str::to_owned)),
+        }
+    }
+
+    /// The field that names a credential plugin.
+    fn plugin_field(&self) -> Option<&'static str> {
+        let exec = self.exec.map(|_| "exec");
+        exec.or(self.auth_provider.map(|_| "auth-provider"))
+    }
+}
+
+/// Go does not distinguish an empty field from a missing one.
+fn non_empty(field: Option<&str>) -> Option<&str> {
+    field.map(str::trim).filter(|text| !text.is_empty())
+}
+
+fn read_file(field: &'static str, path: PathBuf) -> Result<String, KubeconfigError> {
+    std::fs::read_to_string(&path).map_err(|e| KubeconfigError::File(field, path, e))
 }
 
 /// Why a kubeconfig is not usable.
@@ -106,6 +137,10 @@ pub enum KubeconfigError {
     HalfIdentity(String),
     #[error("cluster {0:?} has no certificate-authority-data")]
     NoCa(String),
+    #[error(
+        "user {0:?} has only the credential plugin in `{1}`, which is not run here; use a kubeconfig with a client certificate or a token"
+    )]
+    Plugin(String, &'static str),
 }
 
 impl Kubeconfig {
@@ -157,25 +192,21 @@ impl Kubeconfig {
         let (cluster_name, anonymous) = (&c.name, User::default());
         let (user_name, user) =
             user.map_or(("", &anonymous), |user| (user.name.as_str(), &user.user));
+        let dir = path.parent().unwrap_or(Path::new(""));
         let pem = |field: &'static str,
                    data: &Option<String>,
                    file: &Option<String>|
          -> Result<Option<String>, KubeconfigError> {
-            if let Some(data) = data {
-                let bytes = STANDARD
-                    .decode(data.trim())
+            if let Some(data) = non_empty(data.as_deref()) {
+                let bytes = kontiki_schema::decode_bytes(&data.into())
                     .map_err(|e| KubeconfigError::Data(field, e.into()))?;
                 return String::from_utf8(bytes)
                     .map(Some)
                     .map_err(|e| KubeconfigError::Data(field, e.into()));
             }
-            let Some(file) = file else {
-                return Ok(None);
-            };
-            let file_path = path.parent().unwrap_or(Path::new("")).join(file);
-            std::fs::read_to_string(&file_path)
-                .map(Some)
-                .map_err(|e| KubeconfigError::File(field, file_path, e))
+            let file = non_empty(file.as_deref());
+            file.map(|file| read_file(field, dir.join(file)))
+                .transpose()
         };
         let ca = pem(
             "certificate-authority",
@@ -195,11 +226,15 @@ impl Kubeconfig {
                 return Err(KubeconfigError::HalfIdentity(user_name.into()));
             }
         };
+        let token = user.token(dir)?;
+        if let (None, None, Some(field)) = (&identity, &token, user.plugin_field()) {
+            return Err(KubeconfigError::Plugin(user_name.into(), field));
+        }
         Ok(Kubeconfig {
             server: c.cluster.server.clone(),
             ca_pem: ca.ok_or_else(|| KubeconfigError::NoCa(cluster_name.clone()))?,
             identity,
-            token: user.token.clone(),
+            token,
         })
     }
 }
@@ -229,18 +264,62 @@ mod tests {
         );
     }
 
+    fn parse_in(dir: &Path, ca: &str, user: &str) -> Result<Kubeconfig, KubeconfigError> {
+        let text = format!(
+            "current-context: c\ncontexts:\n- {{name: c, context: {{cluster: k, user: u}}}}\n\
+             clusters:\n- {{name: k, cluster: {{server: 'https://h', {ca}}}}}\n\
+             users:\n- {{name: u, user: {{{user}}}}}\n"
+        );
+        Kubeconfig::parse(&text, &dir.join("config"))
+    }
+
     #[test]
     fn referenced_files_are_read() {
         let dir = std::env::temp_dir().join(format!("kontiki-kubeconfig-{}", std::process::id()));
         std::fs::create_dir_all(&dir).expect("a directory");
         std::fs::write(dir.join("ca.crt"), "CA").expect("a file");
-        let text = "current-context: c\ncontexts:\n- {name: c, context: {cluster: k, user: u}}\n\
-                    clusters:\n- {name: k, cluster: {server: 'https://h', certificate-authority: ca.crt}}\n\
-                    users:\n- {name: u, user: {token: t}}\n";
-        let k = Kubeconfig::parse(text, &dir.join("config"));
+        std::fs::write(dir.join("token"), "file\n").expect("a file");
+        let ca = "certificate-authority: ca.crt, certificate-authority-data: ''";
+        let cases = [
+            ("token: t, client-key: ''", "t"),
+            ("tokenFile: token", "file"),
+            ("tokenFile: token, token: t", "file"),
+            ("tokenFile: missing, token: t", "t"),
+        ];
+        let parsed = cases.map(|(user, token)| (parse_in(&dir, ca, user), token));
+        let missing = parse_in(&dir, ca, "tokenFile: missing");
         std::fs::remove_dir_all(&dir).expect("it was there");
-        let k = k.expect("a kubeconfig");
-        assert_eq!((k.ca_pem.as_str(), k.token.as_deref()), ("CA", Some("t")));
+        for (k, token) in parsed {
+            let k = k.expect("a kubeconfig");
+            assert_eq!((k.ca_pem.as_str(), k.token.as_deref()), ("CA", Some(token)));
+        }
+        assert!(matches!(
+            missing,
+            Err(KubeconfigError::File("tokenFile", ..))
+        ));
+    }
+
+    #[test]
+    fn base64_may_be_wrapped() {
+        let ca = r#"certificate-authority-data: "Q0VS\r\nVA==\n""#;
+        let k = parse_in(Path::new("/nowhere"), ca, "").expect("a kubeconfig");
+        assert_eq!(k.ca_pem, "CERT");
+    }
+
+    #[test]
+    fn a_user_with_only_a_plugin_is_refused() {
+        let parse = |user| {
+            parse_in(
+                Path::new("/nowhere"),
+                "certificate-authority-data: Q0E=",
+                user,
+            )
+        };
+        let refused = parse("exec: {command: aws}");
+        assert!(matches!(refused, Err(KubeconfigError::Plugin(_, "exec"))));
+        for user in ["exec: {command: aws}, token: t", "exec: null"] {
+            parse(user).expect("no plugin is needed");
+        }
     }
 
     #[test]
