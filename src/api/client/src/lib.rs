@@ -7,6 +7,7 @@
 //! [`discovery`], which finds this CA and sends no secrets. A write is sent again only if it
 //! certainly had no effect. Every wait has a named limit. This crate knows no kinds of objects.
 
+mod body;
 mod connect;
 pub mod discovery;
 pub mod kubeconfig;

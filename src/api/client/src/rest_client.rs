@@ -14,7 +14,7 @@ use http::StatusCode;
 use http::header::{
     ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderName, HeaderValue, USER_AGENT,
 };
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::Client;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -28,15 +28,16 @@ use kontiki_reconcile::{
 };
 use parking_lot::RwLock;
 
+use crate::body::{self, RequestEffect};
 use crate::connect::{ConnectionTimeouts, TimeoutConnector};
 use crate::masters::MasterList;
 use crate::response::{self, WatchDecoder};
 use crate::{Kubeconfig, SetupError, metrics, request};
 
-/// How long a request may take; the server's limit is one minute.
+/// How long a response may take to start; the server's limit is one minute.
 const CALL_TIMEOUT: Duration = Duration::from_secs(65);
-/// How long a page of a list may take.
-const LIST_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the response with a page of a list may take to start.
+const LIST_START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the response to a watch may take to start.
 const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The timeout of a watch is between this time and twice this time, so that watches do not restart
@@ -305,7 +306,7 @@ impl RestClient {
             .send(method, path, content_type, body, CALL_TIMEOUT)
             .await?;
         let (status, time) = (response.status(), date_header(&response));
-        let body = RestClient::read_body(response, LIST_BYTES_MAX, CALL_TIMEOUT, effect).await?;
+        let body = body::read(response, LIST_BYTES_MAX, effect).await?;
         Ok(RawResponse {
             status,
             server_time: time,
@@ -326,13 +327,7 @@ impl RestClient {
             .send(http::Method::GET, path, "", Bytes::new(), CALL_TIMEOUT)
             .await?;
         if !response.status().is_success() {
-            let error = RestClient::read_body(
-                response,
-                CALL_BYTES_MAX,
-                CALL_TIMEOUT,
-                RequestEffect::Unchanged,
-            )
-            .await;
+            let error = body::read(response, CALL_BYTES_MAX, RequestEffect::Unchanged).await;
             return Err(error.err().unwrap_or_else(|| CallError::Unavailable {
                 reason: "the response is neither a success nor an API error".to_owned(),
                 maybe_executed: false,
@@ -494,59 +489,6 @@ impl RestClient {
             }),
         }
     }
-
-    /// Reads the body of a response.
-    ///
-    /// # Errors
-    /// The server's error, or the response is incomplete.
-    async fn read_body(
-        response: http::Response<Incoming>,
-        bytes_max: usize,
-        timeout: Duration,
-        effect: RequestEffect,
-    ) -> Result<Bytes, CallError> {
-        let (status, retry_after) = (response.status(), response::retry_after_seconds(&response));
-        let collected = tokio::time::timeout(
-            timeout,
-            Limited::new(response.into_body(), bytes_max).collect(),
-        )
-        .await;
-        let unavailable = |reason: String| CallError::Unavailable {
-            reason,
-            maybe_executed: effect == RequestEffect::MaybeChanged,
-        };
-        let body = match collected {
-            Ok(Ok(body)) => body.to_bytes(),
-            Ok(Err(e)) => {
-                return Err(unavailable(format!(
-                    "the response is incomplete: {}",
-                    chain(&*e)
-                )));
-            }
-            Err(_) => {
-                return Err(unavailable(format!(
-                    "the response did not end within {} s",
-                    timeout.as_secs()
-                )));
-            }
-        };
-        if status.is_success() {
-            return Ok(body);
-        }
-        let mut error = response::api_error(status.as_u16(), &body);
-        // Flow control answers with plain text, and has the delay only in the header.
-        if let Some(seconds) = retry_after {
-            error.0.retry_after_seconds = seconds;
-        }
-        Err(CallError::Refused(error))
-    }
-}
-
-/// What a request has done to the server's state if its response is incomplete.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RequestEffect {
-    Unchanged,
-    MaybeChanged,
 }
 
 impl ClientState {
@@ -678,7 +620,7 @@ impl Api for RestClient {
         let response = self
             .send(method, &path, content_type, request.body, CALL_TIMEOUT)
             .await?;
-        RestClient::read_body(response, CALL_BYTES_MAX, CALL_TIMEOUT, effect).await
+        body::read(response, CALL_BYTES_MAX, effect).await
     }
 
     async fn list(
@@ -688,16 +630,16 @@ impl Api for RestClient {
     ) -> Result<ListPage, CallError> {
         let path = request::list_path(resource, &params);
         let response = self
-            .send(http::Method::GET, &path, "", Bytes::new(), LIST_TIMEOUT)
+            .send(
+                http::Method::GET,
+                &path,
+                "",
+                Bytes::new(),
+                LIST_START_TIMEOUT,
+            )
             .await?;
         response::parse_list_page(
-            &RestClient::read_body(
-                response,
-                LIST_BYTES_MAX,
-                LIST_TIMEOUT,
-                RequestEffect::Unchanged,
-            )
-            .await?,
+            &body::read(response, LIST_BYTES_MAX, RequestEffect::Unchanged).await?,
         )
     }
 
@@ -718,19 +660,16 @@ impl Api for RestClient {
             )
             .await?;
         if !response.status().is_success() {
-            return Err(RestClient::read_body(
-                response,
-                CALL_BYTES_MAX,
-                CALL_TIMEOUT,
-                RequestEffect::Unchanged,
-            )
-            .await
-            .err()
-            .unwrap_or_else(|| {
-                CallError::Malformed(
-                    "the response is neither a watch stream nor an API error".into(),
-                )
-            }));
+            return Err(
+                body::read(response, CALL_BYTES_MAX, RequestEffect::Unchanged)
+                    .await
+                    .err()
+                    .unwrap_or_else(|| {
+                        CallError::Malformed(
+                            "the response is neither a watch stream nor an API error".into(),
+                        )
+                    }),
+            );
         }
         // The master that serves the watch. It is marked as failed if the watch fails.
         let master = self.state.masters.ordered()[0].clone();

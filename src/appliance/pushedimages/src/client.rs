@@ -14,7 +14,7 @@ use kontiki_json::json;
 use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::spawn_blocking;
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::io::StreamReader;
@@ -25,6 +25,8 @@ use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus, platfo
 const PATH: &str = "/kontiki/v1/images";
 /// How long a download may make no progress. Pings notice only a master that is gone.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// How long containerd may accept nothing of an import, or unpack it. As for a pull from a registry.
+const IMPORT_STALL_MAX: Duration = Duration::from_mins(30);
 const TAR_BLOCK_BYTES: usize = 512;
 
 /// A client for the images of a cluster. An error has the answer of the master, or says that none
@@ -107,11 +109,15 @@ impl ImageClient {
             ..image.clone()
         };
         let (sender, mut receiver) = mpsc::channel::<Vec<u8>>(1);
+        let progress = Arc::new(Notify::new());
+        let written = progress.clone();
         let write = move |out: &mut io::PipeWriter| {
-            std::iter::from_fn(|| receiver.blocking_recv()).try_for_each(|b| out.write_all(&b))
+            let mut parts = std::iter::from_fn(|| receiver.blocking_recv());
+            parts.try_for_each(|part| out.write_all(&part).map(|()| written.notify_one()))
         };
         let imported = kontiki_containerd::images::import(to, &image.name, write);
-        match tokio::join!(self.send_oci_layout(image, sender), imported) {
+        let both = async { tokio::join!(self.send_oci_layout(image, sender), imported) };
+        match unless_stalled(&progress, Box::pin(both)).await? {
             // The import has ended first, and has the better message.
             (Err(e), _) if e.kind() != io::ErrorKind::BrokenPipe => Err(e),
             (_, imported) => imported.map(drop).map_err(io::Error::other),
@@ -187,6 +193,18 @@ impl ImageClient {
     }
 }
 
+/// Runs an import until it ends, or has not notified `progress` for [`IMPORT_STALL_MAX`].
+async fn unless_stalled<T>(progress: &Notify, import: impl Future<Output = T>) -> io::Result<T> {
+    let next_progress = || tokio::time::timeout(IMPORT_STALL_MAX, progress.notified());
+    tokio::select! {
+        result = import => Ok(result),
+        () = async { while next_progress().await.is_ok() {} } => {
+            let why = format!("containerd's import has made no progress for {IMPORT_STALL_MAX:?}");
+            Err(io::Error::new(io::ErrorKind::TimedOut, why))
+        }
+    }
+}
+
 fn stall_limited(
     chunks: impl Stream<Item = io::Result<Bytes>>,
 ) -> impl Stream<Item = io::Result<Bytes>> + Unpin {
@@ -227,5 +245,20 @@ mod tests {
         let read = tokio::time::timeout(SILENCE_MAX * 60, reader.read_to_end(&mut content)).await;
         let error = read.expect("it ends").expect_err("it stalls");
         assert_eq!((error.kind(), content.len()), (io::ErrorKind::TimedOut, 10));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_import_may_take_hours_but_not_stall() {
+        let progress = Notify::new();
+        let import = async |pause| {
+            for _ in 0..10 {
+                tokio::time::sleep(pause).await;
+                progress.notify_one();
+            }
+        };
+        let slow = unless_stalled(&progress, import(IMPORT_STALL_MAX / 2)).await;
+        slow.expect("it makes progress");
+        let stalled = unless_stalled(&progress, import(IMPORT_STALL_MAX * 2)).await;
+        assert_eq!(stalled.map_err(|e| e.kind()), Err(io::ErrorKind::TimedOut));
     }
 }

@@ -17,8 +17,6 @@ const NAMES_INTERVAL: Duration = Duration::from_mins(10);
 const NAMES_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// How long a pull waits for masters that do not answer.
 const FIND_TIMEOUT: Duration = Duration::from_secs(10);
-/// As for a pull from a registry.
-const IMPORT_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[derive(Debug)]
 pub(super) struct PushedImageSource {
@@ -49,7 +47,7 @@ impl Imports {
             .as_ref()
             .is_some_and(|(name, end)| name == by_digest && *end > asked_at)
         {
-            tokio::time::timeout(IMPORT_TIMEOUT, import).await??;
+            import.await?;
             *last = Some((by_digest.to_owned(), Instant::now()));
         }
         Ok(())
