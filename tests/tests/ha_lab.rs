@@ -4,6 +4,8 @@
 //! `lab heal` removes the faults of one node or of all nodes, and starts killed nodes. The `vote`
 //! of a node is its Raft role.
 
+// `kontiki doctor --acceptance`.
+mod acceptance;
 // Routine edits and mistakes that must not destroy anything.
 mod accidents;
 mod addon_files;

@@ -1,5 +1,12 @@
 //! `kontiki doctor`: runs the checks of this host, or lets all machines of a cluster run theirs.
 
+mod acceptance;
+mod backup;
+mod environment;
+mod requests;
+mod sandbox;
+mod volume;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -34,6 +41,8 @@ pub(crate) struct DoctorCommand {
     #[arg(long, value_name = "ROLE", value_parser = ["server", "worker", "server,worker"], num_args = 0..=1, default_missing_value = "server,worker", conflicts_with = "KubeconfigArgs")]
     host: Option<String>,
     #[command(flatten)]
+    acceptance: acceptance::AcceptanceArgs,
+    #[command(flatten)]
     kubeconfig: KubeconfigArgs,
     #[command(flatten)]
     format: OutputFormat,
@@ -44,7 +53,8 @@ pub(crate) struct DoctorCommand {
 impl Command for DoctorCommand {
     const EXAMPLES: &str = "
         kontiki doctor --host worker  # Before this machine joins
-        kontiki doctor  # All machines, and the traffic between them";
+        kontiki doctor  # All machines, and the traffic between them
+        kontiki doctor --acceptance  # Also runs a test application, and prints a report for a bug";
 
     fn run(self, _: &Program) -> Result<()> {
         block_on(run(self))
@@ -202,6 +212,14 @@ pub(crate) fn table(checks: &Checks) -> String {
 
 async fn run(args: DoctorCommand) -> Result<()> {
     let access = args.kubeconfig.for_node(&args.node);
+    if args.acceptance.is_enabled {
+        let destination = backup::Destination::find(&access, &args.node).await?;
+        let client = access.connect_to_one_master().await?;
+        let report = Box::pin(acceptance::run(&client, &args.acceptance, destination)).await?;
+        args.format
+            .print(&report, || report.text(), &mut output::stdout())?;
+        return ensure_passed(report.checks());
+    }
     let connection = if args.host.is_none() && access.has_kubeconfig() {
         match access.connect_to_one_master().await {
             Err(e) if !access.is_on_node() => return Err(e),
@@ -235,9 +253,11 @@ async fn run(args: DoctorCommand) -> Result<()> {
     connection
         .transpose()
         .context("only this host was checked")?;
+    ensure_passed(checks.values().flatten())
+}
+
+fn ensure_passed<'a>(checks: impl Iterator<Item = &'a Check>) -> Result<()> {
     let failed = checks
-        .values()
-        .flatten()
         .filter(|check| check.result == Severity::Failed)
         .count();
     anyhow::ensure!(
