@@ -261,15 +261,23 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     for (name, binary) in &config.handlers {
         line(handlers::toml(name, Some(binary)));
     }
+    // containerd 2.4 has only `bin_dirs`, but converts `bin_dir` in a file of version 2.
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".cni]".into());
     line(format!(
         "bin_dir = {}\nconf_dir = {}",
         toml_string(&config.cni_bin_dir),
         toml_string(&config.cni_conf_dir)
     ));
-    // From 2.1 on the transfer service would pull, which unpacks only for overlayfs and the host's
-    // platform. Earlier versions ignore the section.
+    // From 2.1 on the transfer service would pull, which by default unpacks only for the host's
+    // platform, and not for the snapshotter `native`. Earlier versions ignore the section.
     line("\n[plugins.\"io.containerd.cri.v1.images\"]\nuse_local_image_pull = true".into());
+    if !config.uses_host_netns_dir {
+        // containerd 2 would replace the socket in /var/run/nri, which belongs to the host's runtime.
+        line(format!(
+            "\n[plugins.\"io.containerd.nri.v1.nri\"]\nsocket_path = {}",
+            toml_string(config.socket.with_file_name("nri.sock"))
+        ));
+    }
     toml
 }
 
@@ -313,6 +321,16 @@ mod tests {
         ] {
             assert!(restricted.contains(want), "{want} in {restricted}");
         }
+    }
+
+    #[test]
+    fn only_a_node_that_owns_the_paths_of_the_host_has_the_default_nri_socket() {
+        let mut config = ContainerdConfig::new(Path::new("/d"), Path::new("/r"));
+        let own = containerd_toml(&config, HostRestrictions::default());
+        assert!(own.contains("socket_path = \"/r/nri.sock\""), "{own}");
+        config.uses_host_netns_dir = true;
+        let default = containerd_toml(&config, HostRestrictions::default());
+        assert!(!default.contains("nri"), "{default}");
     }
 
     #[test]
