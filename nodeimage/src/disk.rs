@@ -26,9 +26,7 @@ use crate::recipe;
 
 const SECTOR_BYTES: u64 = 512;
 const MIB: u64 = 1 << 20;
-/// Fixed IDs keep builds reproducible. Duplicate IDs on several machines are harmless, because
-/// disks are found by partition names.
-const DISK_ID: Uuid = Uuid::from_u128(0x6b6f_6e74_696b_4900_8000_0000_0000_0000);
+const DISK_ID: Uuid = Uuid::from_u128(kontiki_machine::install_medium::DISK_UUID);
 const VOLUME_ID: u32 = 0x6b6f_6e74;
 
 /// A partition of the image.

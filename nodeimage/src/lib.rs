@@ -7,6 +7,7 @@
 //! only unpacked. The image contains the files of the recipe and the libraries that they need, and
 //! neither a shell nor a package manager.
 
+pub mod boot_disk;
 // Runs external programs on the build machine.
 pub mod command;
 pub mod cpio;

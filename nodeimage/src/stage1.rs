@@ -2,7 +2,7 @@
 //! system and switches to it.
 //!
 //! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
-//! partition by its name. With Secure Boot there is no such argument, and the file of the kernel
+//! partition of the booted disk. With Secure Boot there is no such argument, and the kernel's file
 //! selects one of the two slots (A/B root partitions). If that cannot be mounted, the other one is
 //! tried. Any other kernel belongs to the ISO, which is a device or a file of the initramfs.
 //!
@@ -21,6 +21,7 @@ use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use kontiki_image::boot_disk;
 use kontiki_machine::boot_entry::Slot;
 use kontiki_machine::install_medium::{ISO_FILE, PARTS_DIR, ROOT_OFFSET, is_medium};
 use rustix::ioctl::{IntegerSetter, Opcode, ioctl};
@@ -48,6 +49,8 @@ const LOOP_DEVICES: [&str; 2] = ["/dev/loop0", "/dev/loop1"];
 const EFI_VARIABLES: &str = "/sys/firmware/efi/efivars";
 /// The variable in which the stub has the path of the unified kernel image.
 const IMAGE_VARIABLE: &str = "StubImageIdentifier-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
+/// The variable in which the boot loader or the stub has the UUID of its partition.
+const ESP_VARIABLE: &str = "LoaderDevicePartUUID-4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 /// MODULE_INIT_COMPRESSED_FILE of linux/module.h.
 const COMPRESSED_MODULE: i32 = 4;
 /// LOOP_SET_FD of linux/loop.h.
@@ -114,8 +117,8 @@ fn run() -> Result<Infallible> {
     Err(Command::new(INIT).arg("init").exec()).with_context(|| format!("cannot run {INIT}"))
 }
 
-/// The slot whose kernel file UEFI has booted.
-fn slot_of_kernel() -> Option<&'static str> {
+/// The text of an EFI variable.
+fn efi_variable(name: &str) -> Option<String> {
     mount(
         "efivarfs",
         EFI_VARIABLES,
@@ -124,11 +127,17 @@ fn slot_of_kernel() -> Option<&'static str> {
         None,
     )
     .ok()?;
-    let value = fs::read(Path::new(EFI_VARIABLES).join(IMAGE_VARIABLE));
+    let value = fs::read(Path::new(EFI_VARIABLES).join(name));
     unmount(EFI_VARIABLES, UnmountFlags::empty()).ok()?;
-    // The path is ASCII in UTF-16.
-    let path = String::from_utf8_lossy(&value.ok()?).replace('\0', "");
-    let path = path.replace('\\', "/").to_lowercase();
+    // Four bytes of attributes precede the text, which is ASCII in UTF-16.
+    Some(String::from_utf8_lossy(value.ok()?.get(4..)?).replace('\0', ""))
+}
+
+/// The slot whose kernel file UEFI has booted.
+fn slot_of_kernel() -> Option<&'static str> {
+    let path = efi_variable(IMAGE_VARIABLE)?
+        .replace('\\', "/")
+        .to_lowercase();
     let mut slots = Slot::ALL.into_iter().zip(SLOTS);
     let found = slots.find(|(slot, _)| path.ends_with(&slot.kernel_path().to_lowercase()));
     found.map(|(_, root_spec)| root_spec)
@@ -222,14 +231,25 @@ fn matches(pattern: &str, text: &str) -> bool {
 
 fn mount_root(root_spec: &str, modules: &mut Modules<'_>) -> Result<()> {
     let start = Instant::now();
+    let booted_esp = efi_variable(ESP_VARIABLE).and_then(|text| text.parse().ok());
+    let mut first_found_at = None;
     let device = loop {
         modules.load_for_new_devices();
-        if let Some(device) = find_device(root_spec) {
+        let device = if let Some(name) = root_spec.strip_prefix("PARTLABEL=") {
+            let found = boot_disk::find(name);
+            first_found_at = first_found_at.or((!found.is_empty()).then(Instant::now));
+            let waited = first_found_at.map_or_default(|at| at.elapsed());
+            boot_disk::select(&found, booted_esp, waited)?
+        } else {
+            find_device(root_spec)
+        };
+        if let Some(device) = device {
             break device;
         }
         if start.elapsed() > DISK_TIMEOUT {
+            let beside = booted_esp.map_or_default(|uuid| format!(" beside the booted ESP {uuid}"));
             bail!(
-                "disk {root_spec} not found; available disks: {}",
+                "disk {root_spec} not found{beside}; available disks: {}",
                 block_device_names()
             );
         }
@@ -291,23 +311,14 @@ fn dmsetup(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// The device, if it has appeared.
+/// The ISO or the device of a path, if it has appeared.
 fn find_device(root_spec: &str) -> Option<PathBuf> {
     if root_spec == ISO {
         let disks = fs::read_dir("/sys/block").ok()?.flatten();
         let mut disks = disks.map(|disk| Path::new("/dev").join(disk.file_name()));
         return disks.find(|disk| is_medium(|to, at| fs::File::open(disk)?.read_exact_at(to, at)));
     }
-    let Some(label) = root_spec.strip_prefix("PARTLABEL=") else {
-        return Path::new(root_spec).exists().then(|| root_spec.into());
-    };
-    let devices = fs::read_dir("/sys/class/block").ok()?.flatten();
-    let mut matching = devices.filter(|d| {
-        let text = fs::read_to_string(d.path().join("uevent")).unwrap_or_default();
-        text.lines()
-            .any(|l| l.strip_prefix("PARTNAME=") == Some(label))
-    });
-    Some(Path::new("/dev").join(matching.next()?.file_name()))
+    Path::new(root_spec).exists().then(|| root_spec.into())
 }
 
 fn block_device_names() -> String {

@@ -182,6 +182,8 @@ pub fn install(disk: &Disk) -> io::Result<()> {
     with_mount(&medium, "iso9660", MountFlags::RDONLY, |iso| {
         write_parts(&iso.join(PARTS_DIR), &target, disk.bytes)
     })?;
+    // Before the firmware creates a boot entry with the UUID.
+    partitions::make_esp_unique(&disk.path);
     kontiki_host::partitions::reread(&target)
 }
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use gpt::{GptConfig, GptError};
 use kontiki_host::partitions as kernel;
+use kontiki_machine::install_medium::SHARED_ESP_UUID;
 use rustix::fs::{major, minor};
 
 /// The name of the EFI system partition.
@@ -65,6 +66,34 @@ pub fn grow(partition: &Path) -> Result<bool, GrowError> {
         source,
     })?;
     Ok(true)
+}
+
+/// As [`make_esp_unique`], for the disk of a partition.
+pub(crate) fn make_esp_unique_beside(partition: &Path) {
+    if let Some((disk, _)) = disk_of(partition) {
+        make_esp_unique(&disk);
+    }
+}
+
+/// Gives the ESP a UUID of its own, by which the initramfs finds the booted disk. A failure is only
+/// logged: it matters only if the disk of another node is attached.
+pub(crate) fn make_esp_unique(disk: &Path) {
+    if let Err(error) = replace_shared_uuid(disk) {
+        tracing::warn!(disk = %disk.display(), %error, "the ESP keeps the UUID of the image");
+    }
+}
+
+fn replace_shared_uuid(disk: &Path) -> Result<(), GptError> {
+    let mut table = GptConfig::new().writable(true).open(disk)?;
+    let mut partitions = table.partitions().clone();
+    let mut all = partitions.values_mut();
+    if let Some(esp) = all.find(|p| p.part_guid.as_u128() == SHARED_ESP_UUID) {
+        let digits = format!("{:032x}", rand::random::<u128>());
+        esp.part_guid = digits.parse().expect("32 hexadecimal digits are a UUID");
+        table.update_partitions(partitions)?;
+        table.write()?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// The disk and the number of a partition; `None` for a whole disk.
@@ -185,6 +214,35 @@ mod tests {
             checked.status.success() && text.contains("No errors"),
             "{checked:?}"
         );
+    }
+
+    #[test]
+    fn the_esp_of_the_image_gets_its_own_uuid_once() {
+        let disk = tempfile::NamedTempFile::new().expect("a file");
+        disk.as_file().set_len(8 << 20).expect("sized");
+        let shared = "6b6f6e74-696b-4900-8000-000000000001";
+        let script = format!(
+            "printf 'label: gpt\\nsize=2MiB, uuid={shared}\\nsize=2MiB\\n' | /sbin/sfdisk --quiet \"$0\""
+        );
+        let sfdisk = Command::new("sh")
+            .args(["-c", &script])
+            .arg(disk.path())
+            .status();
+        assert!(sfdisk.expect("sfdisk is installed").success());
+        let read = || {
+            GptConfig::new()
+                .open(disk.path())
+                .expect("a table")
+                .partitions()
+                .clone()
+        };
+        let before = read();
+        replace_shared_uuid(disk.path()).expect("written");
+        let after = read();
+        assert_ne!(after[&1].part_guid.to_string(), shared);
+        assert_eq!(after[&2], before[&2]);
+        replace_shared_uuid(disk.path()).expect("read");
+        assert_eq!(read(), after);
     }
 
     #[test]

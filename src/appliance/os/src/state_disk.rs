@@ -195,6 +195,10 @@ async fn mount_disk(
         DiskContent::Random if config.is_some_and(|c| c.random_is_empty) => DiskContent::Empty,
         other => other,
     };
+    // Not later, as the firmware of a machine in use may have a boot entry with the UUID.
+    if is_state && content == DiskContent::Empty {
+        partitions::make_esp_unique_beside(device);
+    }
     if content != DiskContent::Encrypted {
         // An open disk must not stay beside another one, whose config could name other clients.
         encryption::close(name).await?;
