@@ -259,7 +259,7 @@ pub(super) async fn through_ingress(
         Ok(address) => address,
         Err(error) => {
             let cause = sandbox.why("ingress/web").await;
-            let cause = cause.map(|cause| format!("; {cause}")).unwrap_or_default();
+            let cause = cause.map_or_default(|cause| format!("; {cause}"));
             return Ok(failure(format!("{error:#}{cause}")));
         }
     };
