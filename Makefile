@@ -87,12 +87,14 @@ unit: setup-build ## Runs the tests that need neither a cluster, a virtual machi
 coverage: setup-build ## Measures which lines the tests of `make unit` run, into target/coverage: make coverage [CRATE=kontiki-dns]
 	@cargo xtask coverage $(CRATE)
 
-lint: setup-build ## Format, tiers, import cycles, features, sizes, string paths, errors, links, ESLint, ShellCheck, clippy, and the licences of dependencies: make lint [ADVISORIES=1]
+lint: setup-build ## Format, tiers, import cycles, features, sizes, string paths, errors, links, ESLint, ShellCheck, clang-tidy, clippy, and the licences of dependencies: make lint [ADVISORIES=1]
 	@cargo clippy --version >/dev/null 2>&1 && cargo fmt --version >/dev/null 2>&1 || rustup component add clippy rustfmt
 	cargo fmt --all --check
 	cargo xtask lint
 	npm --prefix $(UI) run --silent lint
 	tests/scripts/shellcheck
+	tests/scripts/setup clang-tidy:clang-tidy
+	clang-tidy --quiet --warnings-as-errors='*' $$(git ls-files '*.c') -- -std=c2x -Wall -Wextra
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo xtask deny
 

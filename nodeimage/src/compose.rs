@@ -11,6 +11,7 @@ use kontiki_base::Architecture;
 
 use crate::command::run;
 use crate::libraries::Libraries;
+use crate::lock::PackageLock;
 use crate::recipe::{self, DMSETUP_PATH, GRUB_MKIMAGE_PATH, Package};
 use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
@@ -124,8 +125,21 @@ pub(crate) fn compose(
     })
 }
 
+/// As [`unpack_packages`], for some packages and all that provide libraries. `files` are the
+/// packages of the lock.
+pub(crate) fn unpack_with_libraries(
+    lock: &PackageLock,
+    files: &[PathBuf],
+    is_wanted: impl Fn(&Package) -> bool,
+) -> Result<(FileTree, Libraries)> {
+    let packages = recipe::packages(lock.architecture)
+        .filter(|package| package.files.is_empty() || is_wanted(package))
+        .map(|package| Ok((package, &files[lock.position(package.name)?])));
+    unpack_packages(lock.architecture, packages.collect::<Result<Vec<_>>>()?)
+}
+
 /// The files that the recipe takes from these packages, and apart from them their libraries.
-pub(crate) fn unpack_packages<'a>(
+fn unpack_packages<'a>(
     architecture: Architecture,
     packages: impl IntoIterator<Item = (Package, &'a PathBuf)>,
 ) -> Result<(FileTree, Libraries)> {

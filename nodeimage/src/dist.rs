@@ -28,7 +28,7 @@ pub struct ReleaseInputs<'a> {
     pub architecture: Architecture,
     /// The program `kontiki`.
     pub program: &'a Path,
-    /// The further files of the archive and the rpm; see [`crate::container_runtime`].
+    /// The further files of the archive and the packages; see [`crate::container_runtime`].
     pub runtime: &'a FileTree,
     /// Without the node image a release has only the packages.
     pub image: Option<&'a NodeImageFiles>,
@@ -97,10 +97,11 @@ pub fn write_release(out: &Path, inputs: &ReleaseInputs<'_>, key: &ReleaseKey) -
     let package = HostPackage {
         architecture: inputs.architecture,
         program: &program,
+        runtime: inputs.runtime,
         trusted_keys,
     };
     package.write_deb(&dir.join(DEBIAN_PACKAGE_FILE))?;
-    package.write_rpm(inputs.runtime, &dir.join(RPM_FILE))?;
+    package.write_rpm(&dir.join(RPM_FILE))?;
     let mut archive = inputs.runtime.clone();
     archive.add_file("/bin/kontiki", program, 0o755);
     archive.add_file(format!("/{RUNTIME_DIR}/{KEYS_FILE}"), trusted_keys, 0o644);

@@ -27,6 +27,7 @@ mod grub;
 mod image_files;
 mod iso;
 mod libraries;
+mod network_tools;
 mod packages;
 mod runtime;
 mod sbom;

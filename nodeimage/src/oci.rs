@@ -76,14 +76,10 @@ pub fn write_container_image(inputs: &ContainerInputs<'_>, out: &Path) -> Result
 fn layers(inputs: &ContainerInputs<'_>) -> Result<[FileTree; 2]> {
     let architecture = inputs.lock.architecture;
     let files = inputs.lock.fetch(inputs.cache)?;
-    let mut packages = Vec::new();
-    for package in recipe::packages(architecture) {
-        let is_runtime = recipe::RUNTIME.iter().any(|p| p.name == package.name);
-        if is_runtime || package.files.is_empty() || PACKAGES.contains(&package.name) {
-            packages.push((package, &files[inputs.lock.position(package.name)?]));
-        }
-    }
-    let (mut system, available) = compose::unpack_packages(architecture, packages)?;
+    let is_wanted = |package: &recipe::Package| {
+        recipe::RUNTIME.iter().any(|p| p.name == package.name) || PACKAGES.contains(&package.name)
+    };
+    let (mut system, available) = compose::unpack_with_libraries(inputs.lock, &files, is_wanted)?;
     compose::bundle_certificates(&mut system)?;
     let program = compose::program_for(architecture, inputs.program)?;
     system.add_file(KONTIKI_PATH, program, 0o755);

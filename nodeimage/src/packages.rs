@@ -25,11 +25,10 @@ const DESCRIPTION: &str = "A master with its own replicated store, a worker, or 
 const POSTINST: &str = include_str!("dist/postinst");
 const PRERM: &str = include_str!("dist/prerm");
 const POSTRM: &str = include_str!("dist/postrm");
-/// The programs of a node that runs pods. Docker's package `containerd.io` provides the first two.
-const DEBIAN_DEPENDENCIES: &str =
-    "containerd, runc, containernetworking-plugins, nftables, iproute2, ca-certificates";
-/// Red Hat's distributions have no containerd, so the rpm brings the container runtime.
-const RPM_DEPENDENCIES: &str = "nftables, (iproute or iproute2), kmod, ca-certificates";
+/// What cannot come with a release: modprobe belongs to the host's kernel, and the trusted CAs to
+/// its administrator. `ip` is for `kontiki lab` and support bundles.
+const DEBIAN_DEPENDENCIES: &str = "iproute2, kmod, ca-certificates";
+const RPM_DEPENDENCIES: &str = "(iproute or iproute2), kmod, ca-certificates";
 
 /// The script that purges the Debian package, with the files that a node creates.
 fn postrm() -> String {
@@ -45,21 +44,32 @@ fn postrm() -> String {
 pub(crate) struct HostPackage<'a> {
     pub(crate) architecture: Architecture,
     pub(crate) program: &'a [u8],
+    /// Its files are relative to `/usr`.
+    pub(crate) runtime: &'a FileTree,
     /// The public keys that may sign upgrades, one per line.
     pub(crate) trusted_keys: &'a str,
 }
 
 impl HostPackage<'_> {
-    fn files(&self) -> FileTree {
+    fn files(&self) -> Result<FileTree> {
         let mut tree = FileTree::default();
+        for (path, entry) in self.runtime.entries() {
+            let path = Path::new("/usr").join(path.strip_prefix("/")?);
+            tree.insert(path, entry.clone());
+        }
         tree.add_file(PROGRAM_PATH, self.program, 0o755);
         tree.add_file(TRUSTED_KEYS_PATH, self.trusted_keys, 0o644);
         tree.add_file("/usr/share/doc/kontiki/copyright", LICENSE, 0o644);
-        tree
+        Ok(tree)
     }
 
     pub(crate) fn write_deb(&self, to: &Path) -> Result<()> {
         let needs = libraries::host_needs(self.program)?;
+        let mut tree = self.files()?;
+        let size_kib = tree.entries().map(|(_, entry)| match entry {
+            FileEntry::File { contents, .. } => contents.len().div_ceil(1024),
+            _ => 1,
+        });
         let control = format!(
             "Package: kontiki\nVersion: {}\nArchitecture: {}\nMaintainer: The Kontiki project\n\
              Section: admin\nPriority: optional\nInstalled-Size: {}\n\
@@ -67,11 +77,10 @@ impl HostPackage<'_> {
              Description: {SUMMARY}\n {DESCRIPTION}\n",
             package_version(),
             self.architecture,
-            self.program.len().div_ceil(1024),
+            size_kib.sum::<usize>(),
             needs.glibc_minor,
             if needs.has_cxx() { "libstdc++6, " } else { "" },
         );
-        let mut tree = self.files();
         tree.add_file("/DEBIAN/control", control, 0o644);
         for (name, script) in [
             ("postinst", POSTINST),
@@ -83,22 +92,16 @@ impl HostPackage<'_> {
         let dir = tempfile::tempdir()?;
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755))?;
         tree.write_to_dir(dir.path())?;
+        // The dpkg of Debian 11 has no zstd.
         run(Command::new("dpkg-deb")
             .env("SOURCE_DATE_EPOCH", "1")
-            .args(["--root-owner-group", "-Zzstd", "-z6", "--build"])
+            .args(["--root-owner-group", "-Zgzip", "-z6", "--build"])
             .args([dir.path(), to]))
         .map(drop)
     }
 
-    /// `runtime` has its files relative to `/usr`.
-    pub(crate) fn write_rpm(&self, runtime: &FileTree, to: &Path) -> Result<()> {
-        let mut tree = self.files();
-        for (path, entry) in runtime.entries() {
-            tree.insert(
-                Path::new("/usr").join(path.strip_prefix("/")?),
-                entry.clone(),
-            );
-        }
+    pub(crate) fn write_rpm(&self, to: &Path) -> Result<()> {
+        let tree = self.files()?;
         // rpm gives its scripts the number of versions that are installed afterwards.
         let mut spec = format!(
             "Name: kontiki\nVersion: {}\nRelease: 1\nSummary: {SUMMARY}\nLicense: Apache-2.0\nAutoReqProv: no\n\

@@ -11,7 +11,7 @@ use kontiki_machine::release::RUNTIME_DIR;
 use crate::command::run;
 use crate::lock::PackageLock;
 use crate::recipe::{self, SECCOMP_PACKAGE};
-use crate::{FileTree, deb};
+use crate::{FileTree, deb, network_tools};
 
 /// Any Go from 1.21 downloads this one, so that builds are reproducible.
 const GO_TOOLCHAIN: &str = "go1.27.5";
@@ -71,7 +71,7 @@ const SOURCES: [Source; 4] = [
     },
 ];
 
-/// The container runtime, in the directories where `bin/kontiki` looks for it.
+/// The container runtime and the network tools, in the directories where `bin/kontiki` looks for it.
 ///
 /// # Errors
 /// Go or the C compiler of the architecture is missing, or a source cannot be downloaded.
@@ -131,6 +131,7 @@ pub fn container_runtime(lock: &PackageLock, cache: &Path) -> Result<FileTree> {
         let to = runtime_dir.join(format!("{name}.copyright"));
         tree.add_file(to, files.contents(&copyright)?, 0o644);
     }
+    network_tools::add(&mut tree, lock, &packages)?;
     Ok(tree)
 }
 

@@ -7,10 +7,20 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_base::Architecture;
 use kontiki_machine::release::{self, FileDigest, MANIFEST_FILE, ReleaseManifest, SIGNATURE_FILE};
 
 use crate::command::run;
+
+/// The algorithm and the key's id, with which minisign's keys and signatures start.
+const MINISIGN_PREFIX_BYTES: usize = 10;
+/// The DER of a request's `CertificationRequestInfo` before the name, before the key, and after it.
+const INFO_START: &[u8] =
+    b"\x30\x7e\x02\x01\x00\x30\x4b\x31\x49\x30\x47\x06\x03\x55\x04\x03\x0c\x40";
+const KEY_START: &[u8] = b"\x30\x2a\x30\x05\x06\x03\x2b\x65\x70\x03\x21\x00";
+const INFO_END: &[u8] = b"\xa0\x00";
 
 /// The key of a publisher: `NAME.key`, with its public key in `NAME.pub`.
 #[derive(Clone, Debug)]
@@ -92,19 +102,45 @@ impl ReleaseKey {
         }
         let text = serde_json::to_string_pretty(&manifest)? + "\n";
         fs::write(dir.join(MANIFEST_FILE), &text)?;
-        let comment = format!("kontiki {} {}", manifest.version, manifest.architecture);
-        // The prompt for the password is on the standard output.
-        run(Command::new("minisign")
-            .args(["-S", "-t", &comment, "-s"])
-            .arg(&self.secret_file)
-            .arg("-m")
-            .arg(dir.join(MANIFEST_FILE))
-            .stdin(Stdio::inherit())
-            .stdout(Stdio::inherit()))?;
+        let (version, architecture) = (&manifest.version, &manifest.architecture);
+        let request = self.sign_as_request(text.as_bytes())?;
+        let comment = format!("kontiki {version} {architecture} pkcs10:{request}");
+        self.sign(&dir.join(MANIFEST_FILE), &["-t", &comment])?;
         let signature = fs::read_to_string(dir.join(SIGNATURE_FILE))?;
         ReleaseManifest::verify(text.as_bytes(), &signature, &self.public_key)
             .with_context(|| format!("{} has another public key", self.secret_file.display()))?;
         Ok(())
+    }
+
+    /// Writes the signature of a file beside it.
+    fn sign(&self, file: &Path, options: &[&str]) -> Result<()> {
+        // The prompt for the password is on the standard output.
+        run(Command::new("minisign")
+            .args(["-S", "-s"])
+            .arg(&self.secret_file)
+            .args(options)
+            .arg("-m")
+            .arg(file)
+            .stdin(Stdio::inherit())
+            .stdout(Stdio::inherit()))
+        .map(drop)
+    }
+
+    /// OpenSSL 1.1.1 verifies Ed25519 only in certificates and their requests. Returns in base64 the
+    /// signature of a request (RFC 2986) whose common name is the hash of the manifest. The install
+    /// script puts the same request together.
+    fn sign_as_request(&self, manifest: &[u8]) -> Result<String> {
+        let key = STANDARD.decode(self.public_key.lines().next().unwrap_or_default())?;
+        let hash = hex::encode(ring::digest::digest(&ring::digest::SHA256, manifest));
+        let key = &key[MINISIGN_PREFIX_BYTES..];
+        let info = [INFO_START, hash.as_bytes(), KEY_START, key, INFO_END].concat();
+        let dir = tempfile::tempdir()?;
+        fs::write(dir.path().join("info"), info)?;
+        // With `-l` minisign signs the file itself, not its hash.
+        self.sign(&dir.path().join("info"), &["-l"])?;
+        let signature = fs::read_to_string(dir.path().join("info.minisig"))?;
+        let signature = STANDARD.decode(signature.lines().nth(1).context("no signature")?)?;
+        Ok(STANDARD.encode(&signature[MINISIGN_PREFIX_BYTES..]))
     }
 }
 

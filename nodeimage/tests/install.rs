@@ -123,6 +123,40 @@ fn only_a_whole_signed_and_fitting_release_is_installed() -> Result<()> {
 }
 
 #[test]
+fn the_signature_is_verified_with_the_means_of_openssl_1() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let release = dir.path().join("release");
+    let own = ReleaseKey::open_or_generate(&dir.path().join("own.key"))?;
+    let foreign = ReleaseKey::open_or_generate(&dir.path().join("foreign.key"))?;
+    let inputs = ReleaseInputs {
+        architecture: Architecture::CURRENT,
+        program: Path::new("/bin/true"),
+        runtime: &FileTree::default(),
+        image: None,
+        container_image: None,
+        trusted_keys: own.public_key(),
+    };
+    let install_signed_by = |key, change| {
+        write_release(&release, &inputs, key)?;
+        let script = fs::read_to_string(release.join("install.sh"))?;
+        let script = script.replace("$(openssl version 2>/dev/null)", "'OpenSSL 1.1.1w'");
+        assert!(script.contains("1.1.1w"));
+        fs::write(release.join("install.sh"), script)?;
+        install(&release, &dir.path().join("prefix"), change)
+    };
+    for (key, change) in [
+        (&foreign, "true"),
+        (&own, "echo >>release.json"),
+        (&own, "sed -i 's/ pkcs10:.*//' release.json.minisig"),
+    ] {
+        let error = install_signed_by(key, change)?;
+        assert!(error.contains("not signed"), "{change}: {error}");
+    }
+    assert_eq!(install_signed_by(&own, "true")?, "");
+    Ok(())
+}
+
+#[test]
 fn a_release_has_one_version_for_all_architectures() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let write = |subdir: &str, version: &str| -> Result<()> {

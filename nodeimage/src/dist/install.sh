@@ -4,8 +4,8 @@
 #   sh install.sh URL|DIRECTORY
 #
 # With apt it installs the Debian package, with dnf the rpm. Elsewhere, or with PREFIX set, it
-# puts the program into PREFIX/bin (default /usr/local), and containerd, runc and the CNI plugins
-# into PREFIX/lib/kontiki.
+# puts the program into PREFIX/bin (default /usr/local), and containerd, runc, the CNI plugins
+# and the network tools into PREFIX/lib/kontiki.
 # It starts no node; one that runs is restarted, and keeps its pods.
 #
 # KONTIKI_KEYS replaces the trusted public keys: a file such as NAME.pub, or its text.
@@ -32,13 +32,29 @@ download() {
 
 # A key of minisign is an algorithm (2 bytes), an id (8) and an Ed25519 key (32). A signature has
 # the same prefix, and signs the BLAKE2b hash of the file.
-is_signed() {
+verify_file() {
   sed -n 2p "$work/release.json.minisig" | base64 -d 2>/dev/null | tail -c 64 >"$work/signature"
-  $openssl dgst -blake2b512 -binary "$work/release.json" >"$work/hash"
+  openssl dgst -blake2b512 -binary "$work/release.json" >"$work/hash"
+  openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$work/key.der" \
+    -in "$work/hash" -sigfile "$work/signature" >/dev/null 2>&1
+}
+
+# OpenSSL 1.1.1 verifies Ed25519 only in certificates and their requests. The comment of the
+# signature has that of a request whose name is the hash of the file. A failure exits with 0 too.
+verify_request() {
+  {
+    echo MIHKMH4CAQAwSzFJMEcGA1UEAwxA | base64 -d
+    sha256sum <"$work/release.json" | head -c 64
+    cat "$work/key.der"
+    echo oAAwBQYDK2VwA0EA | base64 -d
+    sed -n '3s/.* pkcs10://p' "$work/release.json.minisig" | base64 -d 2>/dev/null
+  } | openssl req -config /dev/null -inform DER -verify -noout 2>&1 | grep -q 'verify OK$'
+}
+
+is_signed() {
   for key in $keys; do
     { echo MCowBQYDK2VwAyEA | base64 -d && echo "$key" | base64 -d | tail -c 32; } >"$work/key.der"
-    $openssl pkeyutl -verify -rawin -pubin -keyform DER -inkey "$work/key.der" \
-      -in "$work/hash" -sigfile "$work/signature" >/dev/null 2>&1 && return
+    $verify && return
   done
   return 1
 }
@@ -61,11 +77,10 @@ main() {
     fail "KONTIKI_KEYS is neither a public key of minisign nor a file with one"
   [ $# -eq 1 ] && [ "${1#-}" = "$1" ] || fail "give the URL or the directory of a release: sh install.sh URL"
   source=${1%/}
-  # RHEL 8 has it under this name, from EPEL.
-  openssl=$(command -v openssl3 || echo openssl)
-  case $($openssl version 2>/dev/null) in
-    "OpenSSL "[3-9]*) ;;
-    *) fail "the signature cannot be verified without OpenSSL 3; install the package openssl, or openssl3" ;;
+  case $(openssl version 2>/dev/null) in
+    "OpenSSL "[3-9]*) verify=verify_file ;;
+    "OpenSSL 1.1.1"*) verify=verify_request ;;
+    *) fail "the signature cannot be verified without OpenSSL 1.1.1 or newer; install the package openssl" ;;
   esac
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
@@ -124,13 +139,14 @@ main() {
     return
   fi
   # Below the prefix, because /tmp may not allow programs, and so that files are moved in one step.
-  mkdir -p "$prefix/bin" "$prefix/lib/kontiki/cni" && new=$(mktemp -d "$prefix/lib/kontiki/.new.XXXXXX") ||
+  mkdir -p "$prefix/bin" "$prefix/lib/kontiki" && new=$(mktemp -d "$prefix/lib/kontiki/.new.XXXXXX") ||
     fail "cannot write to $prefix; use sudo, or set PREFIX"
   trap 'rm -rf "$work" "$new"' EXIT
   tar -xzf "$work/$file" -C "$new" || fail "cannot unpack $file into $prefix; nothing was installed"
   "$new/bin/kontiki" --version >/dev/null ||
     fail "the program does not run on this system: it needs glibc 2.28 or newer; nothing was installed"
   for part in $(cd "$new" && find . -type f | sort -r); do
+    mkdir -p "$prefix/${part%/*}"
     mv -f "$new/$part" "$prefix/$part"
   done
   # A moved file keeps its SELinux label.

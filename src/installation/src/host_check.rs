@@ -2,11 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{NetworkMode, ProxyMode, STANDARD_CNI_BIN_DIR};
-use kontiki_containerd::config::find_program;
+use kontiki_host::command::find_program;
 use kontiki_host::nft::NFT;
 
 use crate::checks::{Severity, kernel};
@@ -25,6 +26,10 @@ const OTHER_KUBELETS: [&str; 7] = [
     "snap.microk8s.daemon-kubelite",
 ];
 
+/// The first version with the CRI `v1`.
+const CONTAINERD_MIN: (u32, u32) = (1, 6);
+/// An emulated machine needs seconds to load a program.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(120);
 /// containerd copies it for each pod.
 const HOSTS_FILE: &str = "/etc/hosts";
 /// The newest feature that the proxy uses: a number in the key of a map.
@@ -56,6 +61,7 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
         Path::new(HOSTS_FILE).exists(),
         "no pod starts without {HOSTS_FILE}. Create it: echo '127.0.0.1 localhost' > {HOSTS_FILE}"
     );
+    try_runtime(config).await?;
     // Only root can try it.
     if config.proxy.mode != ProxyMode::None && rustix::process::geteuid().is_root() {
         let tried = NFT
@@ -64,6 +70,44 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
         tried.context("nft cannot program Services; they need nftables 1.0.3 or newer")?;
     }
     Ok(runtime::containerd_config(config).check_handlers()?)
+}
+
+/// Starts the programs of the runtime, which may be too old, damaged, or on a mount with `noexec`.
+async fn try_runtime(config: &KontikiConfig) -> Result<()> {
+    let runtime = runtime::containerd_config(config);
+    if runtime.is_externally_managed {
+        return Ok(());
+    }
+    let runc = find_program("runc", &runtime.search_path()).context("there is no runc")?;
+    let (containerd, _) = tokio::try_join!(version_of(&runtime.binary), version_of(&runc))?;
+    check_containerd_version(&containerd)
+        .with_context(|| format!("{} is too old", runtime.binary.display()))
+}
+
+async fn version_of(program: &Path) -> Result<String> {
+    let mut command = tokio::process::Command::new(program);
+    let output = command.arg("--version").kill_on_drop(true).output();
+    let failed = || format!("{} does not run on this host", program.display());
+    let output = tokio::time::timeout(VERSION_TIMEOUT, output).await;
+    let output = output.with_context(failed)?.with_context(failed)?;
+    let error = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{}: {}", failed(), error.trim());
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// `text` is as in `containerd github.com/containerd/containerd 1.4.13~ds1 1.4.13~ds1-1`.
+fn check_containerd_version(text: &str) -> Result<()> {
+    let version = text.split(' ').nth(2).unwrap_or_default();
+    let mut numbers = version.trim_start_matches('v').split('.').map(str::parse);
+    if let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) {
+        ensure!(
+            (major, minor) >= CONTAINERD_MIN,
+            "it has version {version}, and a node needs {}.{} or newer; the packages of a release bring one",
+            CONTAINERD_MIN.0,
+            CONTAINERD_MIN.1
+        );
+    }
+    Ok(())
 }
 
 /// Checks that the kernel can run pods. `mode` is that of the built-in pod network; `None` without
@@ -142,4 +186,30 @@ pub fn check_port_is_free(address: IpAddr, port: u16, program: &str) -> Result<(
     std::net::TcpListener::bind(SocketAddr::new(address, port))
         .map(drop)
         .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_containerd_of_debian_11_is_too_old() {
+        let check = |version| check_containerd_version(&format!("containerd module {version} x"));
+        let error = check("1.4.13~ds1").expect_err("too old").to_string();
+        assert!(
+            error.contains("1.4.13~ds1, and a node needs 1.6"),
+            "{error}"
+        );
+        for version in ["1.6.20~ds1", "v1.7.27", "2.1.9", "unknown"] {
+            assert!(check(version).is_ok(), "{version}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_does_not_run_is_named() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let error = version_of(file.path()).await.expect_err("no program");
+        let want = format!("{} does not run", file.path().display());
+        assert!(error.to_string().starts_with(&want), "{error}");
+    }
 }

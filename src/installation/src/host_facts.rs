@@ -1,25 +1,31 @@
 //! Reads the host properties that serve as defaults for settings: its name, its addresses,
-//! and the paths of programs. Changes nothing.
+//! and the paths of programs. Changes nothing on the host.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily, Tasks};
-use kontiki_config::{HostFacts, Layers, NetworkSettings, STANDARD_CNI_BIN_DIR};
-use kontiki_host::HostNetwork;
+use kontiki_config::{HostFacts, Layers, NetworkSettings, RuntimeSettings, STANDARD_CNI_BIN_DIR};
+use kontiki_host::{HostNetwork, command};
 
-/// A file of the container runtime that the archive of a release has installed with this program.
+/// Chooses between the programs that a release has installed with this one, and the host's.
+pub fn choose_programs(uses_host_programs: bool) {
+    let installed = || {
+        let program = kontiki_updater::launcher::installed_program().ok()?;
+        let prefix = program.parent()?.parent()?;
+        let dir = prefix.join(kontiki_machine::release::RUNTIME_DIR);
+        dir.join("containerd").is_file().then_some(dir)
+    };
+    command::set_bundled_dir(installed().filter(|_| !uses_host_programs));
+}
+
 fn bundled_runtime_file(name: &str) -> Option<PathBuf> {
-    let program = kontiki_updater::launcher::installed_program().ok()?;
-    let prefix = program.parent()?.parent()?;
-    let file = prefix
-        .join(kontiki_machine::release::RUNTIME_DIR)
-        .join(name);
+    let file = command::bundled_dir()?.join(name);
     file.exists().then_some(file)
 }
 
-/// Where the archive of a release, or else Debian, has installed the standard CNI plugins.
+/// Where a release, or else Debian, has installed the standard CNI plugins.
 pub fn packaged_cni_bin_dir() -> PathBuf {
     bundled_runtime_file("cni").unwrap_or_else(|| "/usr/lib/cni".into())
 }
@@ -73,8 +79,10 @@ pub async fn read(pod_bridge: &str) -> HostFacts {
     }
 }
 
-/// As [`read`], for the node with these settings.
+/// As [`read`], for the node with these settings. They also choose the programs that this process
+/// runs from now on.
 pub async fn read_for(layers: &Layers) -> HostFacts {
+    choose_programs(layers.get(RuntimeSettings::host_programs));
     read(&layers.get(NetworkSettings::bridge)).await
 }
 

@@ -97,7 +97,7 @@ Description=Kontiki
 Wants=network-online.target
 After=network-online.target
 # At a shutdown, pods stop before their disks and an external runtime do.
-After=iscsid.service open-iscsi.service containerd.service
+After=iscsid.service open-iscsi.service multipathd.service remote-fs.target containerd.service
 RequiresMountsFor={data_dir}
 StartLimitIntervalSec=0
 

@@ -1,4 +1,5 @@
-//! Tests that install the Debian package in virtual machines with systemd.
+//! Tests that install the packages for hosts.
 
-// They take ten minutes and more without KVM.
+mod distributions;
+// In virtual machines with systemd. They take ten minutes and more without KVM.
 mod long;

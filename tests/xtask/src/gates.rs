@@ -136,6 +136,16 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
             xtask::artefacts::previous_release()?;
             Some(build_release()?)
         }
+        // Older distributions need the binary of a release, which asks for an older glibc.
+        "package" => {
+            let arm64 = cfg!(target_arch = "aarch64");
+            let architecture = if arm64 { "arm64" } else { "amd64" };
+            command("tests/scripts/setup", "image").run()?;
+            let mut make = command("make", "--no-print-directory portable");
+            make.arg(format!("ARCH={architecture}")).run()?;
+            let dir = xtask::cache_dir("portable")?;
+            Some(dir.join(architecture).join("kontiki"))
+        }
         "terraform" => {
             command("tests/scripts/setup", part).run()?;
             Some(build_release()?)

@@ -146,12 +146,15 @@ crate::settings! {
         /// Socket of an existing containerd, instead of one that Kontiki runs
         #[setting(Local, Reboot, set_by_image, shown_as("SOCKET"))]
         pub endpoint: Option<PathBuf>,
+        /// Use the host's containerd, runc, CNI plugins and nft, instead of those of the release
+        #[setting(Local, Restart, set_by_image)]
+        pub host_programs: bool = "false",
         /// Path of the containerd binary
         #[setting(Local, Restart, set_by_image, computed("that of the release, else found in PATH"))]
         pub containerd: Option<PathBuf>,
         /// Directory of CNI plugins
         #[setting(Local, Restart, set_by_image, shown_as("DIR"),
-            computed("/opt/cni/bin, with copies of /usr/lib/cni"))]
+            computed("/opt/cni/bin, with copies of the standard ones"))]
         pub cni_bin_dir: PathBuf = "/opt/cni/bin",
         /// Further runtimes, by the name of their RuntimeClass: the path of a binary with the
         /// command line of runc, or of a containerd shim. Common ones are found without this

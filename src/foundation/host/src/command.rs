@@ -1,18 +1,60 @@
-//! Runs programs of the host with input, a timeout, and errors that name the package of a missing
-//! program.
+//! Finds the programs of the release and of the host, and runs them with input, a timeout, and
+//! errors that name the package of a missing program.
 
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::{PoisonError, RwLock};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// The timeout of all programs. The slowest call is nft with a rule set of ten thousand Services,
-/// which takes about a second. The first call of nft also waits until the kernel has loaded its
-/// modules: an overloaded or emulated machine needs more than half a minute for that.
+/// The timeout of programs whose work does not grow with a disk. The slowest call is nft with a rule
+/// set of ten thousand Services, which takes about a second. The first call of nft also waits until
+/// the kernel has loaded its modules: an overloaded or emulated machine needs more than half a minute
+/// for that.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer error output is truncated.
 const ERROR_TEXT_CHARS_MAX: usize = 2000;
+/// The subdirectory of the bundled programs that count only where the host lacks them. iptables
+/// shares its tables with the host's, which may not read the rules of another version.
+pub const FALLBACK_DIR: &str = "fallback";
+
+/// Like `PATH`, it belongs to the process.
+static BUNDLED_DIR: RwLock<Option<PathBuf>> = RwLock::new(None);
+
+/// Sets the directory with the programs of the release; `None` to use only the host's.
+pub fn set_bundled_dir(dir: Option<PathBuf>) {
+    *BUNDLED_DIR.write().unwrap_or_else(PoisonError::into_inner) = dir;
+}
+
+/// The directory of [`set_bundled_dir`].
+pub fn bundled_dir() -> Option<PathBuf> {
+    let dir = BUNDLED_DIR.read().unwrap_or_else(PoisonError::into_inner);
+    dir.clone()
+}
+
+/// The `PATH` of a node's programs. It has the system's directories, which that of a service often
+/// lacks.
+pub fn search_path() -> OsString {
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    search_path_with(bundled_dir().as_deref(), inherited)
+}
+
+fn search_path_with(bundled: Option<&Path>, inherited: OsString) -> OsString {
+    let dirs = (bundled.map(Path::to_owned).into_iter())
+        .chain(std::env::split_paths(&inherited))
+        .chain(["/usr/sbin", "/usr/bin", "/sbin"].map(PathBuf::from))
+        .chain(bundled.map(|dir| dir.join(FALLBACK_DIR)));
+    std::env::join_paths(dirs.filter(|dir| dir.is_absolute())).unwrap_or(inherited)
+}
+
+/// Finds the first program of this name in a `PATH`.
+pub fn find_program(name: &str, path: &std::ffi::OsStr) -> Option<PathBuf> {
+    let mut candidates = std::env::split_paths(path).map(|dir| dir.join(name));
+    candidates.find(|file| file.is_absolute() && file.is_file())
+}
 
 /// A program could not be run, or failed.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +97,7 @@ pub enum CommandError {
 /// A program of the host.
 #[derive(Clone, Copy, Debug)]
 pub struct HostProgram {
-    /// The name, which is looked up in PATH, `/usr/sbin` and `/sbin`.
+    /// The name, which is looked up in [`search_path`].
     pub name: &'static str,
     /// The Debian package that contains the program.
     pub package: &'static str,
@@ -67,9 +109,21 @@ impl HostProgram {
     /// # Errors
     /// The program is missing, cannot be run, exceeds the timeout, or fails.
     pub async fn run(self, args: &[&str], input: &[u8]) -> Result<Vec<u8>, CommandError> {
+        let timeout = CommandError::Timeout { program: self.name };
+        let finished = tokio::time::timeout(TIMEOUT, self.run_to_end(args, input)).await;
+        finished.unwrap_or(Err(timeout))
+    }
+
+    /// As [`HostProgram::run`] without a timeout, for work that grows with a disk, such as
+    /// formatting it or writing its cache back. Killed programs would start over for ever.
+    ///
+    /// # Errors
+    /// The program is missing, cannot be run, or fails.
+    pub async fn run_to_end(self, args: &[&str], input: &[u8]) -> Result<Vec<u8>, CommandError> {
         let program = self.name;
         let io_error = |source| CommandError::Io { program, source };
-        let mut child = Command::new(self.path())
+        let path = find_program(program, &search_path());
+        let mut child = Command::new(path.unwrap_or_else(|| program.into()))
             .args(args)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -89,11 +143,8 @@ impl HostProgram {
             // which is the better message.
             let _ = stdin.write_all(input).await;
         };
-        let finished = async { tokio::join!(write_input, child.wait_with_output()).1 };
-        let output = tokio::time::timeout(TIMEOUT, finished)
-            .await
-            .map_err(|_| CommandError::Timeout { program })?
-            .map_err(io_error)?;
+        let ((), output) = tokio::join!(write_input, child.wait_with_output());
+        let output = output.map_err(io_error)?;
         if output.status.success() {
             return Ok(output.stdout);
         }
@@ -105,22 +156,21 @@ impl HostProgram {
             stderr,
         })
     }
-
-    /// Finds the program, also in the `sbin` directories, which are often missing from the PATH of
-    /// services.
-    fn path(self) -> std::path::PathBuf {
-        let in_path = std::env::var_os("PATH").unwrap_or_default();
-        std::env::split_paths(&in_path)
-            .chain(["/usr/sbin", "/sbin"].map(Into::into))
-            .map(|dir| dir.join(self.name))
-            .find(|p| p.is_file())
-            .unwrap_or_else(|| self.name.into())
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_programs_of_the_release_come_first_and_its_fallbacks_last() {
+        let path = |bundled| search_path_with(bundled, "/usr/local/bin:.".into());
+        assert_eq!(path(None), "/usr/local/bin:/usr/sbin:/usr/bin:/sbin");
+        assert_eq!(
+            path(Some(Path::new("/k"))),
+            "/k:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/k/fallback"
+        );
+    }
 
     #[tokio::test]
     async fn an_error_about_a_missing_program_names_its_package() {

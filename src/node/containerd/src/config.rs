@@ -1,9 +1,11 @@
 //! Generates containerd's configuration file from the node's paths and options and from the
 //! detected restrictions of the host.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+
+use kontiki_host::command::{self, find_program};
 
 use crate::error::Error;
 use crate::handlers::{self, Handlers, RUNC, toml_string};
@@ -58,7 +60,7 @@ impl ContainerdConfig {
             cni_conf_dir: data_dir.join("cni/net.d"),
             cni_bin_dir: PathBuf::from("/usr/lib/cni"),
             registries_dir: PathBuf::from("/etc/kontiki/registries"),
-            binary: find_program("containerd", &std::env::var_os("PATH").unwrap_or_default())
+            binary: find_program("containerd", &command::search_path())
                 .unwrap_or_else(|| PathBuf::from("/usr/bin/containerd")),
             handlers: Handlers::new(),
             default_handler: RUNC.to_owned(),
@@ -105,24 +107,17 @@ impl ContainerdConfig {
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the
     /// runc that were installed with it.
     pub fn search_path(&self) -> OsString {
-        let inherited = std::env::var_os("PATH").unwrap_or_default();
+        let common = command::search_path();
         let binary_dir = self.binary.parent().map(Path::to_owned);
-        let system = ["/usr/sbin", "/usr/bin"].map(PathBuf::from);
         // A system directory is not moved to the front, so that a runc in /usr/local keeps its
-        // precedence.
-        let binary_dir = binary_dir.filter(|dir| !system.contains(dir));
-        let dirs = binary_dir
-            .into_iter()
-            .chain(std::env::split_paths(&inherited));
-        let dirs = dirs.chain(system).filter(|dir| dir.is_absolute());
-        std::env::join_paths(dirs).unwrap_or(inherited)
+        // precedence. With the programs of the release, it has to be.
+        let is_system = |dir: &PathBuf| ["/usr/sbin", "/usr/bin"].map(Path::new).contains(&&**dir);
+        let binary_dir = binary_dir.filter(|dir| {
+            dir.is_absolute() && (!is_system(dir) || command::bundled_dir().is_some())
+        });
+        let dirs = binary_dir.into_iter().chain(std::env::split_paths(&common));
+        std::env::join_paths(dirs).unwrap_or(common)
     }
-}
-
-/// Finds the first program of this name in a `PATH`.
-pub fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
-    let mut candidates = std::env::split_paths(path).map(|dir| dir.join(name));
-    candidates.find(|file| file.is_absolute() && file.is_file())
 }
 
 /// Restrictions of the host that containerd's configuration depends on.

@@ -21,8 +21,18 @@ const CRI_MANAGED_LABEL: &str = "io.cri-containerd.image=managed";
 const CRI_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const CRI_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(30);
 
-fn ctr_command(config: &ContainerdConfig) -> Command {
-    let mut command = Command::new(config.binary.with_file_name("ctr"));
+/// The `ctr` beside the containerd that runs, which may not be the configured one. That of another
+/// version may call services that it lacks.
+async fn ctr_of_running(config: &ContainerdConfig) -> Option<PathBuf> {
+    let socket = UnixStream::connect(&config.socket).await.ok()?;
+    let pid = socket.peer_cred().ok()?.pid()?;
+    let containerd = std::fs::read_link(format!("/proc/{pid}/exe")).ok()?;
+    Some(containerd.with_file_name("ctr")).filter(|ctr| ctr.is_file())
+}
+
+async fn ctr_command(config: &ContainerdConfig) -> Command {
+    let ctr = ctr_of_running(config).await;
+    let mut command = Command::new(ctr.unwrap_or_else(|| config.binary.with_file_name("ctr")));
     command
         .arg("--address")
         .arg(&config.socket)
@@ -74,7 +84,7 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
 }
 
 async fn is_managed_by_cri(config: &ContainerdConfig, image: &str) -> Result<bool, Error> {
-    let mut command = ctr_command(config);
+    let mut command = ctr_command(config).await;
     command.args(["images", "ls", &format!("name=={image}")]);
     Ok(run_ctr(command, "images ls")
         .await?
@@ -111,7 +121,7 @@ pub async fn list(config: &ContainerdConfig) -> Result<Vec<StoredImage>, Error> 
 }
 
 async fn image_table(config: &ContainerdConfig) -> Result<String, Error> {
-    let mut command = ctr_command(config);
+    let mut command = ctr_command(config).await;
     command.args(["images", "ls"]);
     run_ctr(command, "images ls").await
 }
@@ -156,7 +166,7 @@ pub async fn import(
     };
     let (reader, mut writer) = io::pipe().map_err(unreadable)?;
     let written = tokio::task::spawn_blocking(move || write(&mut writer));
-    let mut command = ctr_command(config);
+    let mut command = ctr_command(config).await;
     command.args(["images", "import", "-"]).stdin(reader);
     let imported = run_ctr(command, &format!("images import {name}")).await;
     match written.await {
@@ -201,7 +211,7 @@ pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), E
             .map_err(|source| Error::Write { path: dir, source })?;
         let aliases = image.missing_aliases(&all);
         if !aliases.is_empty() {
-            let mut command = ctr_command(config);
+            let mut command = ctr_command(config).await;
             command
                 .args(["images", "tag", "--force", image.name])
                 .args(aliases);

@@ -16,7 +16,7 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
 
-use crate::config::{ContainerdConfig, HostRestrictions, containerd_toml, find_program};
+use crate::config::{ContainerdConfig, HostRestrictions, containerd_toml};
 use crate::error::{Error, SOCKET_TIMEOUT};
 
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(200);
@@ -160,7 +160,7 @@ fn check_binaries(config: &ContainerdConfig) -> Result<(), Error> {
             return Err(Error::BinaryMissing { binary, package });
         }
     }
-    if find_program("runc", &config.search_path()).is_none() {
+    if kontiki_host::command::find_program("runc", &config.search_path()).is_none() {
         return Err(Error::BinaryMissing {
             binary: PathBuf::from("/usr/sbin/runc"),
             package: "runc",

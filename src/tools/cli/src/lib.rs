@@ -43,6 +43,8 @@ pub fn main(program: &Program) -> ExitCode {
     let matches = commands::command_line().try_get_matches_from(arguments);
     let command = matches.and_then(|matches| Commands::from_arg_matches(&matches));
     let command = command.unwrap_or_else(|e| kontiki_config::flags::suggest(e).exit());
+    // Also for commands that read no settings of a node, such as `lab`.
+    kontiki_installation::host_facts::choose_programs(false);
     match command.run(program) {
         Ok(()) => ExitCode::SUCCESS,
         // The exit code of a process that SIGPIPE has terminated.

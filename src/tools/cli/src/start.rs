@@ -325,7 +325,7 @@ impl NodeStart<'_> {
             kubeconfig.display()
         )?;
         let path = std::env::var_os("PATH").unwrap_or_default();
-        if kontiki_containerd::config::find_program("kubectl", &path).is_none() {
+        if kontiki_host::command::find_program("kubectl", &path).is_none() {
             let url = format!(
                 "https://dl.k8s.io/release/{}/bin/linux/{}/kubectl",
                 KubernetesVersion::newest(),

@@ -11,7 +11,8 @@ use crate::process::{Run, command};
 
 /// The TCP port on which the system runs each connection's input in a shell of root.
 pub const SHELL_PORT: u16 = 2323;
-/// A base system, and what the package of Kontiki depends on, as the machines reach no mirror.
+/// A base system with a runtime and network tools of its own, and what the package of Kontiki
+/// depends on, as the machines reach no mirror.
 const PACKAGES: &str = "systemd-sysv,udev,dbus,procps,linux-image-cloud-amd64,tiny-initramfs,containerd,runc,\
 containernetworking-plugins,nftables,conntrack,iproute2,ca-certificates";
 /// What other distributions run by default. Only AppArmor is on until a test starts the others.

@@ -81,10 +81,7 @@ async fn call_portmap(bin_dir: &Path, attachment: &Attachment, namespace: &str) 
         .env("CNI_IFNAME", &attachment.if_name)
         .env("CNI_NETNS", namespace)
         .env("CNI_PATH", bin_dir)
-        .env(
-            "PATH",
-            std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin",
-        )
+        .env("PATH", kontiki_host::command::search_path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .kill_on_drop(true)

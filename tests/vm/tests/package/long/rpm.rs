@@ -12,7 +12,7 @@ use super::{CONTAINERS, HOST_STATE, POD, POD_ANSWERS, show};
 /// Stands for the packages of the distribution, which rpm's database on Debian does not know.
 const BASE_SPEC: &str =
     "Name: base\nVersion: 1\nRelease: 1\nSummary: base\nLicense: none\nBuildArch: noarch
-Provides: glibc = 2.36, /bin/sh, nftables, iproute, kmod, ca-certificates\n%description\n%files\n";
+Provides: glibc = 2.36, /bin/sh, iproute, kmod, ca-certificates\n%description\n%files\n";
 const PREPARE: &str = "dpkg --purge --force-depends containerd runc containernetworking-plugins
 rm /usr/bin/apt-get
 dnf install -y /mnt/base.rpm";
