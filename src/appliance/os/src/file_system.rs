@@ -115,7 +115,9 @@ fn classify(start: &[u8]) -> Option<DiskContent> {
 /// Creates a file system, whatever the disk has.
 pub(crate) async fn create(device: &str) -> Result<(), CommandError> {
     let mkfs = program("mkfs.xfs", "xfsprogs");
-    mkfs.run(&["-q", "-f", "-K", device], b"").await.map(drop)
+    tracing::info!(disk = device, "creating a file system");
+    let arguments = ["-q", "-f", "-K", device];
+    mkfs.run_to_end(&arguments, b"").await.map(drop)
 }
 
 /// Mounts a file system, and extends it to the end of its disk. `may_lose_data` permits repairs
@@ -143,6 +145,7 @@ pub(crate) async fn mount_and_grow(
             (size_bytes, program("xfs_growfs", "xfsprogs"), &*target)
         }
         DiskContent::Ext4 { size_bytes } => {
+            tracing::info!(disk = device, "checking the file system");
             // The exit code 1 follows a harmless repair.
             let checked = Command::new("e2fsck").args(["-p", device]).output().await?;
             if !matches!(checked.status.code(), Some(0 | 1)) {
@@ -161,7 +164,7 @@ pub(crate) async fn mount_and_grow(
             disk = device,
             "the disk has grown: extending its file system"
         );
-        if let Err(e) = grow.run(&[argument], b"").await {
+        if let Err(e) = grow.run_to_end(&[argument], b"").await {
             let error = error_chain(&e);
             tracing::error!(
                 error,

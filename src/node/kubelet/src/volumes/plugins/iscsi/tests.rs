@@ -196,6 +196,7 @@ async fn a_disk_with_unknown_data_is_not_formatted() {
     let refused = disk_mount::mount(&host, &host.device, dir.path(), "", &[]).await;
     let message = refused.expect_err("it has data").to_string();
     assert!(message.contains("refusing to format it"), "{message}");
+    assert!(message.contains("run `mkfs.ext4 /"), "{message}");
     assert_eq!(host.calls.lock().len(), 1, "it was only probed");
 }
 
