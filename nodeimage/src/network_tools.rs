@@ -56,7 +56,8 @@ pub(crate) fn add(runtime: &mut FileTree, lock: &PackageLock, files: &[PathBuf])
         runtime.add_file(to, system.contents(path)?, permissions);
     }
     runtime.add_file(tools.join("plain_sets.so"), plain_sets(lock)?, 0o644);
-    let nft = script("", "--preload \"$tools/plain_sets.so\" \"$tools/nft\"");
+    // By its name, as the loader would split a path at spaces.
+    let nft = script("", "--preload plain_sets.so \"$tools/nft\"");
     runtime.add_file(dir.join("nft"), nft, 0o755);
     for name in IPTABLES {
         let script = script("../", &format!("\"$tools/xtables-nft-multi\" {name}"));
@@ -79,7 +80,7 @@ fn plain_sets(lock: &PackageLock) -> Result<Vec<u8>> {
 /// `up` leads from the script to [`RUNTIME_DIR`], and `arguments` are those of the loader.
 fn script(up: &str, arguments: &str) -> String {
     format!(
-        "#!/bin/sh\ntools=${{0%/*}}/{up}{TOOLS_DIR}\n\
+        "#!/bin/sh\nself=$0\n[ ! -L \"$self\" ] || self=$(readlink -f \"$self\")\ntools=${{self%/*}}/{up}{TOOLS_DIR}\n\
          XTABLES_LIBDIR=$tools/xtables exec \"$tools/ld.so\" --inhibit-cache --library-path \"$tools\" {arguments} \"$@\"\n"
     )
 }

@@ -71,6 +71,7 @@ is_older() {
 
 # A function, so that a truncated script does nothing.
 main() {
+  umask 022
   keys=${KONTIKI_KEYS:-"@KEYS@"}
   [ ! -f "$keys" ] || keys=$(cat "$keys")
   keys=$(printf '%s\n' "$keys" | tr -s ' \r' '\n' | grep '^RW[A-Za-z0-9+/]\{54\}$') ||

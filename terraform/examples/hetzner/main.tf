@@ -53,3 +53,7 @@ output "addons" {
 output "master_addresses" {
   value = module.cluster.master_addresses
 }
+
+output "router_address" {
+  value = module.cluster.router_address
+}

@@ -74,7 +74,7 @@ pub(crate) fn write(profile: &Profile, dirs: &UpdaterDirs) -> io::Result<()> {
         .get_or_default(BackupSettings::s3_credentials_secret);
     if let Some(login) = secret.and_then(|name| profile.logins.get(&name)) {
         let text = format!(
-            "[default]\naws_access_key_id = \"{}\"\naws_secret_access_key = \"{}\"\n",
+            "[default]\naws_access_key_id = {}\naws_secret_access_key = {}\n",
             login.username,
             login.password.expose()
         );

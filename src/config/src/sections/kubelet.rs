@@ -103,7 +103,7 @@ crate::settings! {
         #[setting(Machine, Restart)]
         pub container_log_max_size: Size = "10Mi",
         /// Number of log files of a container, with the current one
-        #[setting(Machine, Restart, range(2, 1000))]
+        #[setting(Machine, Restart, range(2, 1000), shown_as("N"))]
         pub container_log_max_files: u16 = "5",
         /// Directory with the manifests of static pods
         #[setting(Local, Restart, shown_as("DIR"),

@@ -123,7 +123,8 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
     let disk = Path::new(MOUNT_POINT);
     hide_in_overlay(&disk.join("var/lib/kubelet"))?;
     hide_in_overlay(&disk.join("etc/cni"))?;
-    // The last one saves each node the copies of the CNI plugins.
+    // The last one saves each node the copies of the CNI plugins, unless a release has its own.
+    let is_bundled = kontiki_host::command::bundled_dir().is_some();
     for (part, lower, target) in [
         ("etc", "/etc", "/etc"),
         ("var", "/var", "/var"),
@@ -131,7 +132,7 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
         ("cni", "/usr/lib/cni", "/opt/cni/bin"),
     ]
     .into_iter()
-    .filter(|(_, lower, _)| Path::new(lower).exists())
+    .filter(|(part, lower, _)| Path::new(lower).exists() && !(is_bundled && *part == "cni"))
     {
         let (upper, work) = (disk.join(part), disk.join(format!(".{part}")));
         for dir in [upper.as_path(), &work, Path::new(target)] {

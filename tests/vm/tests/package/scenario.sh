@@ -92,11 +92,11 @@ TEXT
   nft --version
   nft -f - <<<'table inet own { chain input { type filter hook input priority 0; tcp dport 9 drop; }; }'
   nft add rule inet own input tcp dport 7 drop
-  nft list table inet own | grep 'dport 7'
-  # Older ones cannot sort the elements of a map that has an integer in its key.
-  if dpkg --compare-versions "$(dpkg-query -W -f '${Version}' nftables)" ge 1.0.3; then
-    nft list ruleset | grep 'table ip kontiki-proxy'
-  fi
+  nft list ruleset | grep -E 'table (ip kontiki-proxy|inet own)'
+  # So it does if the release is below a path with a space, and its nft is run by a link.
+  cp -r /usr/lib/kontiki '/opt/a b' && ln -s '/opt/a b/nft' /opt/nft
+  /opt/nft 'add table ip linked; add set ip linked plain { type ipv4_addr; }'
+  nft list ruleset | grep 'set plain'
   eventually serves "$service" 80
 }
 

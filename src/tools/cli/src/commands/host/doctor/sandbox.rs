@@ -230,6 +230,11 @@ impl Sandbox {
                 "containers": [{
                     "name": "test", "image": self.image, "command": command,
                     "env": [{"name": "TOKEN", "value": self.namespace}],
+                    // A quota refuses pods without them.
+                    "resources": {
+                        "requests": {"cpu": "1m", "memory": "8Mi"},
+                        "limits": {"cpu": "200m", "memory": "64Mi"},
+                    },
                     "readinessProbe"?: probe,
                     "volumeMounts": [{"name": "data", "mountPath": "/data"}],
                     "securityContext": {
