@@ -71,7 +71,8 @@ const SOURCES: [Source; 4] = [
     },
 ];
 
-/// The container runtime and the network tools, in the directories where `bin/kontiki` looks for it.
+/// The container runtime and the network tools, in the directories where `bin/kontiki` looks for
+/// it.
 ///
 /// # Errors
 /// Go or the C compiler of the architecture is missing, or a source cannot be downloaded.

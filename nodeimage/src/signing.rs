@@ -126,9 +126,9 @@ impl ReleaseKey {
         .map(drop)
     }
 
-    /// OpenSSL 1.1.1 verifies Ed25519 only in certificates and their requests. Returns in base64 the
-    /// signature of a request (RFC 2986) whose common name is the hash of the manifest. The install
-    /// script puts the same request together.
+    /// OpenSSL 1.1.1 verifies Ed25519 only in certificates and their requests. Returns in base64
+    /// the signature of a request (RFC 2986) whose common name is the hash of the manifest. The
+    /// install script puts the same request together.
     fn sign_as_request(&self, manifest: &[u8]) -> Result<String> {
         let key = STANDARD.decode(self.public_key.lines().next().unwrap_or_default())?;
         let hash = hex::encode(ring::digest::digest(&ring::digest::SHA256, manifest));

@@ -17,7 +17,8 @@ pub const UNFORMATTED_MARK: &[u8] = b"Kontiki formats this partition at its firs
 /// The UUID of the image's partition table; a partition adds its number. Fixed IDs keep builds
 /// reproducible.
 pub const DISK_UUID: u128 = 0x6b6f_6e74_696b_4900_8000_0000_0000_0000;
-/// The UUID of the image's ESP. A machine replaces it, so that it tells its disk from those of others.
+/// The UUID of the image's ESP. A machine replaces it, so that it tells its disk from those of
+/// others.
 pub const SHARED_ESP_UUID: u128 = DISK_UUID + 1;
 /// Where ISO 9660 has the label.
 const LABEL_OFFSET: u64 = 32_768 + 40;

@@ -25,7 +25,8 @@ use crate::{Blob, BlobDir, CHUNK_BYTES, Image, ImageArchive, ImageStatus, platfo
 const PATH: &str = "/kontiki/v1/images";
 /// How long a download may make no progress. Pings notice only a master that is gone.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// How long containerd may accept nothing of an import, or unpack it. As for a pull from a registry.
+/// How long containerd may accept nothing of an import, or unpack it. As for a pull from a
+/// registry.
 const IMPORT_STALL_MAX: Duration = Duration::from_mins(30);
 const TAR_BLOCK_BYTES: usize = 512;
 

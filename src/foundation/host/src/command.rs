@@ -10,10 +10,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-/// The timeout of programs whose work does not grow with a disk. The slowest call is nft with a rule
-/// set of ten thousand Services, which takes about a second. The first call of nft also waits until
-/// the kernel has loaded its modules: an overloaded or emulated machine needs more than half a minute
-/// for that.
+/// The timeout of programs whose work does not grow with a disk. The slowest call is nft with a
+/// rule set of ten thousand Services, which takes about a second. The first call of nft also waits
+/// until the kernel has loaded its modules: an overloaded or emulated machine needs more than half
+/// a minute for that.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// Longer error output is truncated.
 const ERROR_TEXT_CHARS_MAX: usize = 2000;

@@ -267,7 +267,8 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     // platform, and not for the snapshotter `native`. Earlier versions ignore the section.
     line("\n[plugins.\"io.containerd.cri.v1.images\"]\nuse_local_image_pull = true".into());
     if !config.uses_host_netns_dir {
-        // containerd 2 would replace the socket in /var/run/nri, which belongs to the host's runtime.
+        // containerd 2 would replace the socket in /var/run/nri, which belongs to the host's
+        // runtime.
         line(format!(
             "\n[plugins.\"io.containerd.nri.v1.nri\"]\nsocket_path = {}",
             toml_string(config.socket.with_file_name("nri.sock"))

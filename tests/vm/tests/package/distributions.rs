@@ -1,6 +1,6 @@
 //! The package on minimal systems of Debian 11, 12 and 13, which have no runtime, no nftables, no
-//! iptables and no time zones. Debian 11 stands in for the tools of Ubuntu 22.04 and RHEL. Each runs
-//! in namespaces on this machine's kernel, as 110 pods are too many for an emulated machine.
+//! iptables and no time zones. Debian 11 stands in for the tools of Ubuntu 22.04 and RHEL. Each
+//! runs in namespaces on this machine's kernel, as 110 pods are too many for an emulated machine.
 
 use std::fs;
 use std::process::Command;

@@ -18,13 +18,14 @@ use kontiki_installation::checks::{Found, warning};
 use kontiki_snapshot::RecoveryKeys;
 use kontiki_snapshot::envelope::read_header;
 use kontiki_snapshot::transfer::{self, format_size, snapshot_name};
+use serde::de::IgnoredAny;
 use tokio::time::timeout;
 
 use super::ask_machines;
 use super::sandbox::{CLEANUP_TIMEOUT_MIN, Sandbox};
 use crate::cluster_access::ClusterAccess;
 use crate::node::NodeArgs;
-use crate::{ListedSnapshot, raw};
+use crate::raw;
 
 /// The revision in the name of a test's snapshot, which no other has. As the snapshot is not
 /// marked as scheduled, the retention does not count it.
@@ -127,7 +128,7 @@ async fn download_and_ask(sandbox: &Sandbox) -> Result<Found> {
     let downloaded = format!("a downloaded snapshot of {} is whole", format_size(bytes));
     let is_master = |machine: &Machine| machine.status.raft.is_some();
     let lists =
-        ask_machines::<Vec<ListedSnapshot>>(&sandbox.rest, is_master, "snapshots", LIST_BYTES_MAX);
+        ask_machines::<Vec<IgnoredAny>>(&sandbox.rest, is_master, "snapshots", LIST_BYTES_MAX);
     let problem = |(name, list): (String, Result<_>)| Some(format!("{name}: {:#}", list.err()?));
     let mut problems = Vec::from_iter(lists.await?.into_iter().filter_map(problem));
     let mut newest = None;

@@ -8,15 +8,16 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
-use kontiki_api::core_v1::PodPhase;
+use kontiki_api::core_v1::{PersistentVolumeReclaimPolicy, PodPhase};
 use kontiki_api::{ObjectMeta, OpenEnum, model, view};
 use kontiki_client::RestClient;
 use kontiki_json::Value;
+use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{Client, DeleteOptions, ListParams, NO_SUBRESOURCE, PatchKind, if_exists};
 use kontiki_why::{Explanation, Verdict};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{get_bounded, volume};
+use super::get_bounded;
 use crate::raw;
 use crate::report::clean_text;
 
@@ -292,7 +293,7 @@ impl Sandbox {
     /// Fails until the namespace and its volumes are gone.
     async fn remove_namespace(&self, namespace: &ObjectMeta) -> Result<()> {
         let (resource, name) = (known::namespaces(), &namespace.name);
-        let volumes = volume::discard(&self.api, name).await?;
+        let volumes = discard_volumes(&self.api, name).await?;
         if let Some(Named { metadata }) = self.api.get_opt(resource, "", name).await? {
             if !metadata.is_deleting() {
                 let options = DeleteOptions::for_uid(&namespace.uid);
@@ -329,6 +330,38 @@ fn is_abandoned(namespace: &ObjectMeta, now: Timestamp) -> bool {
     let alive_at = renewed.or(namespace.creation_timestamp.as_ref());
     let age = alive_at.and_then(|time| Some(now.duration_since(time.parse().ok()?)));
     namespace.generate_name == NAME_PREFIX && age.is_some_and(|age| age > ABANDONED_AFTER)
+}
+
+pub(super) async fn volumes(api: &Client) -> Result<Vec<PersistentVolume>> {
+    let all = api.list(known::persistentvolumes(), ListParams::default());
+    Ok(all.await?)
+}
+
+/// Lets the volumes that were provisioned for a namespace be deleted with their claims, also if
+/// their class retains volumes. Returns their names.
+async fn discard_volumes(api: &Client, namespace: &str) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for PersistentVolume { metadata, spec, .. } in volumes(api).await? {
+        // Provisioners name a volume after the uid of its claim.
+        let is_own = spec.claim_ref.is_some_and(|claim| {
+            claim.namespace == namespace
+                && !claim.uid.is_empty()
+                && metadata.name.ends_with(&claim.uid)
+        });
+        if !is_own {
+            continue;
+        }
+        if spec.persistent_volume_reclaim_policy != PersistentVolumeReclaimPolicy::Delete {
+            let patch = model!(core_v1::PersistentVolume, {
+                "spec": {"persistentVolumeReclaimPolicy": PersistentVolumeReclaimPolicy::Delete},
+            });
+            let (resource, key) = (known::persistentvolumes(), ("", &*metadata.name));
+            let patched = api.patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch);
+            if_exists(patched.await)?;
+        }
+        names.push(metadata.name);
+    }
+    Ok(names)
 }
 
 #[cfg(test)]

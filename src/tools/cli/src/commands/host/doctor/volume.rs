@@ -2,15 +2,14 @@
 
 use anyhow::{Context, Result};
 use kontiki_api::catalogue::known;
-use kontiki_api::core_v1::PersistentVolumeReclaimPolicy;
 use kontiki_api::model;
 use kontiki_api::well_known::DEFAULT_STORAGE_CLASS_ANNOTATIONS;
 use kontiki_installation::checks::{Found, warning};
+use kontiki_reconcile::ListParams;
 use kontiki_reconcile::volumes::PersistentVolume;
-use kontiki_reconcile::{Client, ListParams, NO_SUBRESOURCE, PatchKind, if_exists};
 
 use super::requests::Server;
-use super::sandbox::{Named, Sandbox, TestPod};
+use super::sandbox::{Named, Sandbox, TestPod, volumes};
 
 const CLAIM: &str = "data";
 const WRITE: &str = r#"echo "$TOKEN" > /data/token; busybox sync /data/token"#;
@@ -62,36 +61,4 @@ pub(super) async fn test(sandbox: &Sandbox, servers: &[Server]) -> Result<Found>
         "a pod has read what another wrote to a claim of the class {}",
         class.name
     )))
-}
-
-async fn volumes(api: &Client) -> Result<Vec<PersistentVolume>> {
-    let all = api.list(known::persistentvolumes(), ListParams::default());
-    Ok(all.await?)
-}
-
-/// Lets the volumes that were provisioned for a namespace be deleted with their claims, also if
-/// their class retains volumes. Returns their names.
-pub(super) async fn discard(api: &Client, namespace: &str) -> Result<Vec<String>> {
-    let mut names = Vec::new();
-    for PersistentVolume { metadata, spec, .. } in volumes(api).await? {
-        // Provisioners name a volume after the uid of its claim.
-        let is_own = spec.claim_ref.is_some_and(|claim| {
-            claim.namespace == namespace
-                && !claim.uid.is_empty()
-                && metadata.name.ends_with(&claim.uid)
-        });
-        if !is_own {
-            continue;
-        }
-        if spec.persistent_volume_reclaim_policy != PersistentVolumeReclaimPolicy::Delete {
-            let patch = model!(core_v1::PersistentVolume, {
-                "spec": {"persistentVolumeReclaimPolicy": PersistentVolumeReclaimPolicy::Delete},
-            });
-            let (resource, key) = (known::persistentvolumes(), ("", &*metadata.name));
-            let patched = api.patch(resource, key, NO_SUBRESOURCE, PatchKind::Merge, &patch);
-            if_exists(patched.await)?;
-        }
-        names.push(metadata.name);
-    }
-    Ok(names)
 }
