@@ -24,6 +24,9 @@ pub const EXCLUDE_FROM_LOAD_BALANCERS: &str =
 /// The label of a Node with its host name.
 pub const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
 
+/// The label that names the controller of an Endpoints object.
+pub const ENDPOINTS_MANAGED_BY_LABEL: &str = "endpoints.kubernetes.io/managed-by";
+
 /// The label of a Node or a PersistentVolume with its zone.
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 

@@ -25,7 +25,7 @@ mod value;
 
 pub use deserializer::from_value;
 pub use encoded::Malformed;
-pub use raw::RawJson;
+pub use raw::{RawJson, objects_on_demand};
 pub use serde_json::Number;
 pub use serializer::to_value;
 pub use value::Value;

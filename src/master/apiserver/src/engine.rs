@@ -57,6 +57,7 @@ mod patch;
 pub(crate) mod patches;
 mod read;
 pub(crate) mod request;
+mod untouched_items;
 mod update;
 mod versions;
 mod watch;

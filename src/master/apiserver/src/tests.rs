@@ -44,6 +44,7 @@ mod storage {
     mod encodings;
     mod encryption;
     mod large_objects;
+    mod long_lists;
     mod stored_errors;
 }
 mod streams;

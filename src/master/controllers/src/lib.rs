@@ -93,6 +93,7 @@ pub mod discovery {
     pub(crate) mod endpoint_utils;
     pub mod endpointslice;
     pub mod endpointslicemirroring;
+    pub(crate) mod last_results;
     pub(crate) mod managed_endpointslices;
     pub mod silent_nodes;
 }

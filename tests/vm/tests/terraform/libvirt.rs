@@ -85,6 +85,9 @@ fn one_apply_ends_in_a_cluster_that_serves_grows_and_is_destroyed() -> Result<()
         "kontiki image push {web_image}; kontiki apply -f {}/tests/manifests/nginx.yaml; kontiki apply -f ingress.yaml",
         repository.display()
     ))?;
+    // By default, the pod of a node that has shut down waits five minutes for its return.
+    run(r#"kubectl patch deployment nginx -p '{"spec": {"template": {"spec": {"tolerations": [
+        {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "tolerationSeconds": 5}]}}}}'"#)?;
     let address = terraform("output -raw ingress_address").read()?;
     let get = format!("curl -sS --noproxy '*' --max-time 10 http://{address}/");
     run_until(&get, "nginx")?;

@@ -2,9 +2,10 @@
 
 use jiff::Timestamp;
 use kontiki_api::names;
+use kontiki_api::well_known::ENDPOINTS_MANAGED_BY_LABEL;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{EndpointAddress, EndpointSubset, Protocol};
-use kontiki_model::{Field, Report, core_v1};
+use kontiki_model::{Field, List, Report, core_v1};
 
 use crate::printers::text_or_none_cell;
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -37,13 +38,24 @@ impl Strategy for Endpoints {
         }
     }
 
-    fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
+    fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
+        self.validate_update(cx, object, &Value::Null)
+    }
+
+    fn validate_update(&self, _cx: &Context<'_>, object: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
-        for subset in core_v1::Endpoints::of(object).subsets().iter() {
+        let (subsets, stored) = (
+            core_v1::Endpoints::of(object).subsets(),
+            core_v1::Endpoints::of(old).subsets(),
+        );
+        for (index, subset) in subsets.iter().enumerate() {
+            let stored = stored.item(index);
             if all_addresses(subset).next().is_none() {
                 errors.required(subset, "must specify `addresses` or `notReadyAddresses`");
             }
-            for address in all_addresses(subset) {
+            let ready = new_addresses(subset.addresses(), stored.addresses());
+            let others = new_addresses(subset.not_ready_addresses(), stored.not_ready_addresses());
+            for address in ready.chain(others) {
                 validate_ip(&mut errors, address.ip());
                 validate_endpoint_ip(&mut errors, address.ip());
                 errors.check_text_unless_empty(address.hostname(), names::dns1123_label_errors);
@@ -63,6 +75,11 @@ impl Strategy for Endpoints {
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
+        // As in upstream: the controller writes only canonical addresses.
+        let labels = kontiki_model::metadata(new).labels();
+        if labels.entry(ENDPOINTS_MANAGED_BY_LABEL).get() == "endpoint-controller" {
+            return Vec::new();
+        }
         let addresses = core_v1::Endpoints::of(new)
             .subsets()
             .iter()
@@ -100,6 +117,30 @@ fn endpoints_cell(object: &Value) -> Value {
         0 => shown.join(",").into(),
         more => format!("{} + {more} more...", shown.join(",")).into(),
     }
+}
+
+/// The addresses that the stored list does not have at the same distance from its start or its end.
+/// An update tolerates the errors of the others anyway.
+fn new_addresses<'a>(
+    list: Field<'a, List<EndpointAddress>>,
+    stored: Field<'a, List<EndpointAddress>>,
+) -> impl Iterator<Item = Field<'a, EndpointAddress>> {
+    let (items, stored) = (list.items(), stored.items());
+    let is_stored = move |index: usize| {
+        let from_end = (index + stored.len()).checked_sub(items.len());
+        let mut others = [Some(index), from_end].into_iter().flatten();
+        let same = |other| {
+            Some(
+                items[index]
+                    .as_object()?
+                    .is_same_as(Value::as_object(stored.get(other)?)?),
+            )
+        };
+        others.any(|other| same(other) == Some(true))
+    };
+    let all = list.iter().enumerate();
+    all.filter(move |(index, _)| !is_stored(*index))
+        .map(|(_, address)| address)
 }
 
 fn all_addresses(

@@ -10,6 +10,7 @@ use kontiki_schema::patch::{PatchError, json, merge, strategic};
 use kontiki_schema::{DecodedObject, ExpectedKind, Schema, Strictness};
 
 use crate::engine::options::FieldValidation;
+use crate::engine::untouched_items::UntouchedItems;
 use crate::kinds::kind::Kind;
 use crate::kinds::schemas;
 
@@ -33,13 +34,42 @@ pub(crate) fn apply(
     patch: &Patch,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
-    let expected = schemas::expected_gvk(kind.resource);
-    let (mut new, mut warnings) = apply_unchecked(
+    let (new, mut warnings) = apply_unchecked(
         kind.schema(),
         kind.to_served_version(old),
         patch,
         validation,
     )?;
+    if let Some(new) = check_changed_items(kind, old, &new, patch) {
+        return Ok((new, warnings));
+    }
+    let (new, further) = check_and_default(kind, old, new, validation)?;
+    warnings.extend(further);
+    Ok((new, warnings))
+}
+
+/// As [`check_and_default`], without the stored items of long lists. `None` if there are none, or
+/// if there is something to report, whose paths need all items. With a generation, a new default in
+/// only some items would count as a change.
+fn check_changed_items(kind: &Kind, old: &Value, new: &Value, patch: &Patch) -> Option<Value> {
+    let is_plain = kind.custom_resource().is_none() && !kind.is_converted_when_served();
+    if !is_plain || kind.options.has_generation || !matches!(patch, Patch::Json(_)) {
+        return None;
+    }
+    let mut new = new.clone();
+    let items = Some(UntouchedItems::take(&mut new, old)).filter(|items| !items.is_empty())?;
+    let (mut new, _) = check_and_default(kind, old, new, FieldValidation::Strict).ok()?;
+    items.restore(&mut new).then_some(new)
+}
+
+fn check_and_default(
+    kind: &Kind,
+    old: &Value,
+    mut new: Value,
+    validation: FieldValidation,
+) -> Result<(Value, Vec<String>), ApiError> {
+    let expected = schemas::expected_gvk(kind.resource);
+    let mut warnings = Vec::new();
     let untouched = Untouched::take(kind, &mut new, old);
     match kind.custom_resource() {
         None => warnings.extend(check_patched_object(

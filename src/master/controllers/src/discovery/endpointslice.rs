@@ -4,6 +4,8 @@
 pub mod plan;
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use kontiki_api::catalogue::known;
@@ -23,6 +25,7 @@ use crate::discovery::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
     should_pod_be_in_endpoints,
 };
+use crate::discovery::last_results::LastResults;
 use crate::discovery::managed_endpointslices::{ManagedEndpointSlices, service_of};
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
 use crate::views::{NodeView, Pod, Service};
@@ -45,9 +48,19 @@ struct EndpointSliceController {
     recorder: EventRecorder,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
+    computed: LastResults<Computed>,
+    /// Counts the changes of nodes' zones.
+    zones_version: Arc<AtomicU64>,
     /// For each Service with topology aware routing, whether its address families got zone hints,
     /// as last reported in events.
     hint_results: Mutex<HashMap<ControllerKey, HintResults>>,
+}
+
+/// The endpoints of a Service, and what they were computed from.
+struct Computed {
+    desired: plan::DesiredEndpoints,
+    pods: Vec<Arc<Pod>>,
+    zones_version: u64,
 }
 
 /// Starts the controller.
@@ -68,8 +81,11 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     // The zone of an endpoint is the zone of its node.
     add_node_indexer(&pods);
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
+    let zones_version = Arc::new(AtomicU64::new(0));
+    let zones = zones_version.clone();
     nodes.add_event_handler(move |e| {
         if e.changes(node_zone) {
+            zones.fetch_add(1, Ordering::SeqCst);
             for pod in &pods_on_node(&p, &e.object().metadata.name) {
                 enqueue_services_selecting(&q, &s, pod);
             }
@@ -85,6 +101,8 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         recorder: context.recorder("endpoint-slice-controller"),
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
+        computed: LastResults::default(),
+        zones_version,
         hint_results: Mutex::default(),
     };
     context.run(&queue, WORKERS, controller);
@@ -133,6 +151,7 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
             return Ok(Action::RequeueAfter(delay));
         }
         let service = self.services.get(&key.0, &key.1);
+        let computed = self.computed.take(key, service.as_ref());
         let Some(service) = service.filter(|s| has_managed_endpoints(s)) else {
             self.hint_results.lock().remove(key);
             // The garbage collector deletes the slices of a deleted Service. If only the selector
@@ -146,7 +165,10 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
         self.silent_nodes.mark_not_ready(&mut pods);
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(node_zone);
         let slices = self.slices.for_service(key);
-        let mut desired = plan::desired_endpoints(&service, &pods, &zone_of);
+        let zones_version = self.zones_version.load(Ordering::SeqCst);
+        let computed = computed.filter(|computed| computed.zones_version == zones_version);
+        let (mut desired, before) = computed.map_or_default(|c| (c.desired, c.pods));
+        plan::update_endpoints(&mut desired, &service, &before, &pods, &zone_of);
         let hint_results = plan::topology::is_enabled(&service)
             .then(|| plan::topology::add_hints(&mut desired, &self.nodes.list(), &slices));
         let writes = self.own_writes.begin(key);
@@ -167,6 +189,16 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
                     return Err(e);
                 }
             }
+        }
+        // Zone hints depend on all endpoints.
+        if hint_results.is_none() {
+            let count = pods.len();
+            let computed = Computed {
+                desired,
+                pods,
+                zones_version,
+            };
+            self.computed.keep(key, service.clone(), count, computed);
         }
         self.report_hints(key, &service, hint_results);
         Ok(Action::AwaitChange)

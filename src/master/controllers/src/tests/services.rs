@@ -74,6 +74,54 @@ async fn endpoints_follow_the_pods_of_a_service() {
 }
 
 #[tokio::test]
+async fn the_endpoints_of_a_large_service_follow_its_pods_and_are_repaired() {
+    let fake = FakeApi::default();
+    let spec = json!({"selector": {"app": "x"}, "clusterIP": "10.96.0.1", "ports": [{"port": 80}]});
+    let metadata = json!({"namespace": "ns", "name": "svc"});
+    fake.put(
+        known::services(),
+        json!({"metadata": metadata, "spec": spec}),
+    );
+    let put = |n: usize, ready| {
+        let pod = pod(&format!("p{n}"), &format!("10.1.0.{n}"), ready);
+        fake.put(known::pods(), pod);
+    };
+    (0..50).for_each(|n| put(n, true));
+    let controllers = ["endpoints", "endpointslice"];
+    let tasks = start_controllers(&fake, &controllers, ControllersConfig::default());
+    let expect = async |ready: usize, others: usize| {
+        let count = |list: &Value| list.as_array().map_or(0, Vec::len);
+        fake.wait_for(known::endpoints(), "the addresses", |all| {
+            let subset = all.first().map(|e| &e["subsets"][0]);
+            subset.map(|s| (count(&s["addresses"]), count(&s["notReadyAddresses"])))
+                == Some((ready, others))
+        })
+        .await;
+        fake.wait_for(known::endpointslices(), "the endpoints", |all| {
+            let all = all.iter().filter_map(|slice| slice["endpoints"].as_array());
+            let is_ready = |e: &&Value| e["conditions"]["ready"] == true;
+            let (found, not): (Vec<_>, Vec<_>) = all.flatten().partition(is_ready);
+            (found.len(), not.len()) == (ready, others)
+        })
+        .await;
+    };
+    expect(50, 0).await;
+    put(7, false);
+    expect(49, 1).await;
+    fake.remove(known::pods(), "ns", "p7");
+    put(50, true);
+    expect(50, 0).await;
+    // Another client replaces the addresses.
+    let subsets = json!([{"addresses": [{"ip": "10.9.9.9"}]}]);
+    fake.put(
+        known::endpoints(),
+        json!({"metadata": metadata, "subsets": subsets}),
+    );
+    expect(50, 0).await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
 async fn topology_hints_follow_the_nodes_and_the_annotation() {
     let fake = FakeApi::default();
     let put_node = |name: &str, cpu: &str| {

@@ -59,5 +59,6 @@ pub struct EndpointPort {
 #[view(of = core_v1::Endpoints)]
 pub struct Endpoints {
     pub metadata: ObjectMeta,
+    #[serde(deserialize_with = "kontiki_json::objects_on_demand")]
     pub subsets: Vec<Value>,
 }

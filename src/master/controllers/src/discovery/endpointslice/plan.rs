@@ -3,7 +3,7 @@
 
 pub(super) mod topology;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -54,28 +54,58 @@ pub enum EndpointSliceCommand {
 }
 
 /// The endpoints that the slices of a Service should have.
-pub fn desired_endpoints(
+#[cfg(test)]
+fn desired_endpoints(
     service: &Service,
     pods: &[Arc<Pod>],
     zone_of: &dyn Fn(&str) -> Option<String>,
 ) -> DesiredEndpoints {
     let mut desired = DesiredEndpoints::new();
-    for family in families(service) {
-        // An address family without pods has one empty slice.
-        if pods.iter().all(|p| address(p, &family).is_none()) {
-            desired.entry((family.clone(), Vec::new())).or_default();
+    update_endpoints(&mut desired, service, &[], pods, zone_of);
+    desired
+}
+
+/// Changes the endpoints of the pods `before` to those of `pods`. Both are sorted by name.
+pub fn update_endpoints(
+    desired: &mut DesiredEndpoints,
+    service: &Service,
+    before: &[Arc<Pod>],
+    pods: &[Arc<Pod>],
+    zone_of: &dyn Fn(&str) -> Option<String>,
+) {
+    let (mut before, mut added) = (before.iter().peekable(), Vec::new());
+    let mut remove = |pod: &Arc<Pod>| {
+        for endpoints in desired.values_mut() {
+            endpoints.remove(&pod.metadata.uid);
         }
-        for pod in pods {
-            if let Some(ip) = address(pod, &family) {
+    };
+    for pod in pods {
+        let is_gone =
+            |old: &&Arc<Pod>| !Arc::ptr_eq(old, pod) && old.metadata.name <= pod.metadata.name;
+        while let Some(old) = before.next_if(is_gone) {
+            remove(old);
+        }
+        if before.next_if(|old| Arc::ptr_eq(old, pod)).is_none() {
+            added.push(pod);
+        }
+    }
+    before.for_each(remove);
+    desired.retain(|_, endpoints| !endpoints.is_empty());
+    for family in families(service) {
+        for pod in &added {
+            if let Some(ip) = address_index(pod, &family) {
                 let group = (family.clone(), ports(service, pod));
                 desired.entry(group).or_default().insert(
                     pod.metadata.uid.clone(),
-                    endpoint(service, pod, ip, zone_of),
+                    endpoint(service, pod, &pod.ips[ip], zone_of),
                 );
             }
         }
+        // An address family without pods has one empty slice.
+        if desired.keys().all(|(other, _)| *other != family) {
+            desired.insert((family, Vec::new()), BTreeMap::new());
+        }
     }
-    desired
 }
 
 /// Plans the fewest writes that give the slices of a Service the desired endpoints.
@@ -124,7 +154,8 @@ fn plan_group(
     slices: &[Arc<EndpointSlice>],
     commands: &mut Vec<EndpointSliceCommand>,
 ) {
-    let mut remaining = BTreeMap::from_iter(desired.iter().map(|(uid, e)| (uid.as_str(), e)));
+    let by_uid = desired.iter().map(|(uid, e)| (uid.as_str(), e));
+    let mut remaining = foldhash::HashMap::from_iter(by_uid);
     // The endpoints that each slice keeps, and whether the slice has to be written.
     let mut planned: Vec<(Arc<EndpointSlice>, Vec<&Endpoint>, bool)> = Vec::new();
     for s in slices {
@@ -141,6 +172,7 @@ fn plan_group(
         planned.push((s.clone(), endpoints, changed));
     }
     let mut remaining: Vec<&Endpoint> = remaining.into_values().collect();
+    remaining.sort_by_key(|e| pod_uid(e));
     // Endpoints are added to slices that are written anyway, then to the fullest ones, so that few
     // slices are written.
     planned.sort_by_key(|(_, e, changed)| (!changed, std::cmp::Reverse(e.len())));
@@ -202,7 +234,7 @@ fn has_current_labels(service: &Service, slice: &EndpointSlice) -> bool {
 }
 
 /// The address families that a Service has slices for.
-fn families(service: &Service) -> Vec<String> {
+pub(crate) fn families(service: &Service) -> Vec<String> {
     if service.spec.ip_families.is_empty() {
         vec!["IPv4".into()]
     } else {
@@ -210,12 +242,11 @@ fn families(service: &Service) -> Vec<String> {
     }
 }
 
-fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
+/// The index of a pod's IP in a family.
+pub(crate) fn address_index(pod: &Pod, family: &str) -> Option<usize> {
     let has_family = |ip: IpAddr| ip.is_ipv6() == (family == "IPv6");
-    pod.ips
-        .iter()
-        .find(|ip| ip.parse().is_ok_and(has_family))
-        .map(String::as_str)
+    let mut ips = pod.ips.iter();
+    ips.position(|ip| ip.parse().is_ok_and(has_family))
 }
 
 /// The ports of a Service on this pod, sorted. Named ports that the pod does not have are left out.
@@ -252,7 +283,12 @@ fn target_port(p: &ServicePort, pod: &Pod) -> Option<i32> {
     }
 }
 
-fn endpoint(
+/// Whether a pod's endpoint gets traffic.
+pub(crate) fn is_ready(service: &Service, pod: &Pod) -> bool {
+    service.spec.publish_not_ready_addresses || (pod.ready && !pod.metadata.is_deleting())
+}
+
+pub(crate) fn endpoint(
     service: &Service,
     pod: &Pod,
     ip: &str,
@@ -260,7 +296,7 @@ fn endpoint(
 ) -> Endpoint {
     let terminating = pod.metadata.is_deleting();
     let serving = pod.ready;
-    let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
+    let ready = is_ready(service, pod);
     let has_hostname = !pod.hostname.is_empty() && pod.subdomain == service.metadata.name;
     let conditions = EndpointConditions {
         ready: Some(ready),
@@ -312,35 +348,6 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
 /// The zone of a node, from its labels.
 pub fn node_zone(node: &NodeView) -> Option<String> {
     node.metadata.labels.get(ZONE_LABEL).cloned()
-}
-
-/// The endpoints of a Service by their ports, for the Endpoints object, and whether each is ready.
-pub fn group_endpoints_by_ports(
-    service: &Service,
-    pods: &[Arc<Pod>],
-) -> BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> {
-    let mut groups: BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> = BTreeMap::new();
-    let family = families(service).into_iter().next().unwrap_or_default();
-    let mut seen_uids = HashSet::new();
-    for pod in pods {
-        let Some(ip) = address(pod, &family) else {
-            continue;
-        };
-        // Endpoints do not list terminating pods, unless the Service publishes addresses that are
-        // not ready.
-        if pod.metadata.is_deleting() && !service.spec.publish_not_ready_addresses {
-            continue;
-        }
-        if seen_uids.insert(&pod.metadata.uid) {
-            let e = endpoint(service, pod, ip, &|_| None);
-            let ready = e.conditions.ready == Some(true);
-            groups
-                .entry(ports(service, pod))
-                .or_default()
-                .push((e, ready));
-        }
-    }
-    groups
 }
 
 #[cfg(test)]
@@ -574,6 +581,24 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn an_update_has_the_result_of_a_new_computation(steps in prop::collection::vec(prop::collection::vec(0..4, 8), 1..6)) {
+            let s = service(&json!({"ipFamilies": ["IPv4", "IPv6"]}));
+            let forms = Vec::from_iter((0..8).map(|n| [
+                pod(n, |_| {}),
+                pod(n, |p| p.ports[0].container_port = 9090),
+                pod(n, |p| (p.metadata.uid, p.ips) = (format!("next-{n}"), vec![format!("fd00::{n}")])),
+            ]));
+            let (mut desired, mut before) = (DesiredEndpoints::new(), Vec::new());
+            for step in steps {
+                let chosen = forms.iter().zip(step).filter_map(|(forms, form): (_, i32)| forms.get(usize::try_from(form).ok()?));
+                let pods = Vec::from_iter(chosen.cloned());
+                update_endpoints(&mut desired, &s, &before, &pods, &zone_of);
+                prop_assert_eq!(&desired, &desired_endpoints(&s, &pods, &zone_of));
+                before = pods;
+            }
+        }
+
         /// Each pod is in one slice, no slice is too full, and a second plan is empty.
         #[test]
         fn slices_follow_the_pods(steps in prop::collection::vec((0_usize..300, 1_usize..120), 1..8)) {
