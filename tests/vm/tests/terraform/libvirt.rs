@@ -86,8 +86,10 @@ fn one_apply_ends_in_a_cluster_that_serves_grows_and_is_destroyed() -> Result<()
         repository.display()
     ))?;
     // By default, the pod of a node that has shut down waits five minutes for its return.
-    run(r#"kubectl patch deployment nginx -p '{"spec": {"template": {"spec": {"tolerations": [
-        {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "tolerationSeconds": 5}]}}}}'"#)?;
+    run(
+        r#"kubectl patch deployment nginx -p '{"spec": {"template": {"spec": {"tolerations": [
+        {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "tolerationSeconds": 5}]}}}}'"#,
+    )?;
     let address = terraform("output -raw ingress_address").read()?;
     let get = format!("curl -sS --noproxy '*' --max-time 10 http://{address}/");
     run_until(&get, "nginx")?;

@@ -27,6 +27,7 @@ use crate::writes::{is_namespace_terminating, replace_map_patch};
 
 const WORKERS: usize = 5;
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
+const TRUNCATED: &str = "truncated";
 const MANAGER: &str = "endpoint-controller";
 
 struct EndpointsController {
@@ -109,7 +110,7 @@ impl Reconciler<ControllerKey> for EndpointsController {
                 is_known.then(|| subsets.patch_from(&stored, &service))?
             });
         let written = match current.as_deref().zip(patch) {
-            Some((current, patch)) => self.patch_addresses(current, patch).await,
+            Some((current, patch)) => self.patch_addresses(current, &subsets, patch).await,
             None => self.write(&service, &subsets, current.as_deref()).await,
         };
         let written = match written {
@@ -135,12 +136,23 @@ impl EndpointsController {
     async fn patch_addresses(
         &self,
         current: &Endpoints,
+        subsets: &Subsets,
         mut patch: Vec<Operation>,
     ) -> Result<Option<Value>, CallError> {
+        let m = &current.metadata;
+        if m.annotations.contains_key(OVER_CAPACITY) != subsets.is_truncated {
+            let mut annotations = m.annotations.clone();
+            if annotations.remove(OVER_CAPACITY).is_none() {
+                annotations.insert(OVER_CAPACITY.into(), TRUNCATED.into());
+            }
+            patch.push(Operation::Add {
+                path: "/metadata/annotations".into(),
+                value: model!(Map<str>, annotations),
+            });
+        }
         if patch.is_empty() {
             return Ok(None);
         }
-        let m = &current.metadata;
         patch.push(Operation::Add {
             path: "/metadata/resourceVersion".into(),
             value: m.resource_version.as_str().into(),
@@ -170,7 +182,7 @@ impl EndpointsController {
         if service.is_headless() {
             labels.insert(HEADLESS_SERVICE_LABEL.into(), String::new());
         }
-        let over_capacity = subsets.is_truncated.then_some("truncated");
+        let over_capacity = subsets.is_truncated.then_some(TRUNCATED);
         let subsets = subsets.to_values(service);
         let Some(e) = current else {
             let m = &service.metadata;

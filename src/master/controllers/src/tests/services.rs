@@ -122,6 +122,35 @@ async fn the_endpoints_of_a_large_service_follow_its_pods_and_are_repaired() {
 }
 
 #[tokio::test]
+async fn an_annotation_shows_while_a_service_has_more_pods_than_fit() {
+    let fake = FakeApi::default();
+    let spec = json!({"selector": {"app": "x"}, "clusterIP": "10.96.0.1", "ports": [{"port": 80}]});
+    let service = json!({"metadata": {"namespace": "ns", "name": "svc"}, "spec": spec});
+    fake.put(known::services(), service);
+    let put = |n: usize| {
+        let ip = format!("10.1.{}.{}", n / 250, n % 250);
+        fake.put(known::pods(), pod(&format!("p{n}"), &ip, true));
+    };
+    (0..1000).for_each(put);
+    let tasks = start_controllers(&fake, &["endpoints"], ControllersConfig::default());
+    let expect = async |annotation: Value| {
+        let has_it = |e: &Value| {
+            let annotations = &e["metadata"]["annotations"];
+            annotations["endpoints.kubernetes.io/over-capacity"] == annotation
+                && e["subsets"][0]["addresses"].as_array().map(Vec::len) == Some(1000)
+        };
+        let what = "the annotation";
+        (fake.wait_for(known::endpoints(), what, |all| all.iter().any(has_it))).await;
+    };
+    expect(Value::Null).await;
+    put(1000);
+    expect("truncated".into()).await;
+    fake.remove(known::pods(), "ns", "p3");
+    expect(Value::Null).await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
 async fn topology_hints_follow_the_nodes_and_the_annotation() {
     let fake = FakeApi::default();
     let put_node = |name: &str, cpu: &str| {

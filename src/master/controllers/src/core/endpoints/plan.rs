@@ -128,8 +128,7 @@ impl Subsets {
         service: &Service,
     ) -> Option<Vec<Operation>> {
         let pairs = || earlier.subsets.iter().zip(&self.subsets);
-        if self.is_truncated != earlier.is_truncated
-            || self.subsets.len() != earlier.subsets.len()
+        if self.subsets.len() != earlier.subsets.len()
             || pairs().any(|(old, new)| old.ports != new.ports)
         {
             return None;
