@@ -19,7 +19,10 @@ pub(crate) fn add_libraries(tree: &mut FileTree, binary: &Path) -> Result<()> {
     for path in library_paths(&String::from_utf8_lossy(&out.stdout))? {
         tree.copy_host_file(path, path)?;
     }
-    Ok(())
+    // The loader needs it for a library outside of its standard directories, such as that of a
+    // newer compiler.
+    let cache = Path::new("/etc/ld.so.cache");
+    tree.copy_host_file(cache, cache)
 }
 
 /// The paths in the output of `ldd`.
