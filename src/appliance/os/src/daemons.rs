@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use kontiki_base::{Tasks, error_chain};
 use kontiki_config::machine::IscsiConfig;
-use kontiki_host::command::HostProgram;
+use kontiki_host::command::{CommandError, HostProgram};
 use tokio::process::Command;
 
+use crate::kernel_modules;
 use crate::pid1::KERNEL_LOG;
 use crate::supervisor::{self, ProgramLog};
 
@@ -28,17 +29,27 @@ pub fn start_udev(tasks: &Tasks) {
         &["/usr/lib/systemd/systemd-udevd", "--children-max=2"],
         tasks,
     );
-    tasks.spawn_transient_until_cancelled("links of disks", async {
-        while !Path::new(UDEV_SOCKET).exists() {
-            tokio::time::sleep(UDEV_POLL_INTERVAL).await;
-        }
-        if let Err(e) = UDEVADM
-            .run(&["trigger", "--subsystem-match=block"], b"")
-            .await
-        {
-            tracing::error!(error = error_chain(&e), "/dev/disk may lack links");
+    tasks.spawn_transient_until_cancelled("devices before udev", async {
+        if let Err(e) = add_earlier_devices().await {
+            let error = error_chain(&e);
+            tracing::error!(
+                error,
+                "a device may lack its driver, or its link in /dev/disk"
+            );
         }
     });
+}
+
+/// udev hears only of devices that appear once it listens.
+async fn add_earlier_devices() -> Result<(), CommandError> {
+    while !Path::new(UDEV_SOCKET).exists() {
+        tokio::time::sleep(UDEV_POLL_INTERVAL).await;
+    }
+    UDEVADM.run(&["control", "--ping"], b"").await?;
+    // For those that have appeared since the modules were loaded at the start.
+    let loaded = kernel_modules::load().await;
+    let arguments = ["trigger", "--subsystem-match=block"];
+    UDEVADM.run(&arguments, b"").await.and(loaded)
 }
 
 /// Starts the iSCSI initiator. The state disk has to be mounted.
