@@ -116,14 +116,18 @@ fn a_host_keeps_its_pods_through_restarts_and_is_left_clean() -> Result<()> {
     drop(worker);
     master.run_until(POD_ANSWERS)?;
     restart_and_fail_to_restart(&master)?;
+    // The first scheduled snapshot may not be due yet.
+    let snapshots = "/var/lib/kontiki/snapshots";
+    master.run(&format!(
+        "mkdir -p {snapshots}; kontiki snapshot save {snapshots}/own.snapshot"
+    ))?;
     show(&master, "apt-get remove -y kontiki")?;
     assert_eq!(master.run(HOST_STATE)?, clean_host);
     master.run("test -e /var/lib/kontiki/cluster.json -a -e /etc/kontiki/pki/ca.key")?;
     master.run("dpkg --purge kontiki")?;
+    master.run(&format!("test -s {snapshots}/own.snapshot"))?;
     let others = "! -type d ! -path '*/snapshots/*' ! -path '*/images/*'";
-    let left = master.run(&format!(
-        "find /var/lib/kontiki /etc/kontiki {others} 2>/dev/null; true"
-    ))?;
+    let left = master.run(&format!("find /var/lib/kontiki /etc/kontiki {others}"))?;
     assert_eq!(left, "/etc/kontiki/pki/recovery.key\n");
     Ok(())
 }
