@@ -109,9 +109,21 @@ impl Reconciler<ControllerKey> for EndpointsController {
                 let is_known = e.metadata.resource_version == version;
                 is_known.then(|| subsets.patch_from(&stored, &service))?
             });
-        let written = match current.as_deref().zip(patch) {
-            Some((current, patch)) => self.patch_addresses(current, &subsets, patch).await,
-            None => self.write(&service, &subsets, current.as_deref()).await,
+        let (expected, written) = if let Some((current, patch)) = current.as_deref().zip(patch) {
+            let expected = plan::patched(&current.subsets, &patch);
+            (
+                expected,
+                self.patch_addresses(current, &subsets, patch).await,
+            )
+        } else {
+            let whole = subsets.to_values(&service);
+            let written = self.write(
+                &service,
+                whole.clone(),
+                subsets.is_truncated,
+                current.as_deref(),
+            );
+            (Some(whole), written.await)
         };
         let written = match written {
             Err(e) if is_namespace_terminating(&e) => return Ok(Action::AwaitChange),
@@ -123,7 +135,8 @@ impl Reconciler<ControllerKey> for EndpointsController {
             (None, Some(e)) => (&e.subsets[..], &*e.metadata.resource_version),
             (None, None) => return Ok(Action::AwaitChange),
         };
-        if subsets.has_shape_of(stored) {
+        // A webhook or a policy may have changed them. The next write then replaces them whole.
+        if expected.as_deref() == Some(stored) {
             let result = (subsets, version.to_owned());
             self.stored.keep(key, service, pod_count, result);
         }
@@ -173,7 +186,8 @@ impl EndpointsController {
     async fn write(
         &self,
         service: &Service,
-        subsets: &Subsets,
+        subsets: Vec<Value>,
+        is_truncated: bool,
         current: Option<&Endpoints>,
     ) -> Result<Option<Value>, CallError> {
         let mut labels = service.metadata.labels.clone();
@@ -182,8 +196,7 @@ impl EndpointsController {
         if service.is_headless() {
             labels.insert(HEADLESS_SERVICE_LABEL.into(), String::new());
         }
-        let over_capacity = subsets.is_truncated.then_some(TRUNCATED);
-        let subsets = subsets.to_values(service);
+        let over_capacity = is_truncated.then_some(TRUNCATED);
         let Some(e) = current else {
             let m = &service.metadata;
             let annotations = over_capacity.map(|value| model!(Map<str>, {OVER_CAPACITY: value}));

@@ -26,7 +26,7 @@ use crate::discovery::endpoint_utils::{
     should_pod_be_in_endpoints,
 };
 use crate::discovery::last_results::LastResults;
-use crate::discovery::managed_endpointslices::{ManagedEndpointSlices, service_of};
+use crate::discovery::managed_endpointslices::{ManagedEndpointSlices, services_of};
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
 use crate::views::{NodeView, Pod, Service};
 use crate::writes::{is_namespace_terminating, replace_map_patch};
@@ -72,11 +72,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
     let queue = queue_of_keys(&services);
     let own_writes = OwnWrites::new(&queue);
     let writes = own_writes.clone();
-    slices.add_event_handler(move |e| {
-        if let Some(key) = service_of(e.object()) {
-            writes.observe(key, e);
-        }
-    });
+    slices.add_event_handler(move |e| services_of(e).for_each(|key| writes.observe(key, e)));
     enqueue_services_of_pods(&queue, &services, &pods);
     // The zone of an endpoint is the zone of its node.
     add_node_indexer(&pods);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::SERVICE_NAME_LABEL;
 use kontiki_json::Value;
-use kontiki_reconcile::{CallError, NO_SUBRESOURCE, Selection};
+use kontiki_reconcile::{CallError, InformerEvent, NO_SUBRESOURCE, Selection};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey};
@@ -65,11 +65,7 @@ impl ManagedEndpointSlices {
         &self,
         handler: impl Fn(ControllerKey) + Send + Sync + 'static,
     ) {
-        self.add_event_handler(move |e| {
-            if let Some(key) = service_of(e.object()) {
-                handler(key);
-            }
-        });
+        self.add_event_handler(move |e| services_of(e).for_each(&handler));
     }
 
     /// The slices of a Service.
@@ -90,8 +86,20 @@ impl ManagedEndpointSlices {
     }
 }
 
-/// The Service of a slice.
-pub(super) fn service_of(slice: &EndpointSlice) -> Option<ControllerKey> {
+/// The Service of a changed slice, and the one that the change has taken it from.
+pub(super) fn services_of(
+    event: &InformerEvent<EndpointSlice>,
+) -> impl Iterator<Item = ControllerKey> + use<> {
+    let now = service_of(event.object());
+    let before = match event {
+        InformerEvent::Updated { old, .. } => service_of(old),
+        _ => None,
+    };
+    let before = before.filter(|before| Some(before) != now.as_ref());
+    now.into_iter().chain(before)
+}
+
+fn service_of(slice: &EndpointSlice) -> Option<ControllerKey> {
     let name = slice.metadata.labels.get(SERVICE_NAME_LABEL)?;
     Some((slice.metadata.namespace.clone(), name.clone()))
 }

@@ -63,6 +63,14 @@ async fn endpoints_follow_the_pods_of_a_service() {
     fake.remove(known::pods(), "ns", "a");
     fake.wait_for(known::endpoints(), "one address", addresses(1))
         .await;
+    let mut slice = fake.objects(known::endpointslices()).remove(0);
+    slice["metadata"]["labels"]["kubernetes.io/service-name"] = "other".into();
+    fake.put(known::endpointslices(), slice);
+    fake.wait_for(known::endpointslices(), "a replacement", |all| {
+        let service = |s: &Value| s["metadata"]["labels"]["kubernetes.io/service-name"] == "svc";
+        all.iter().any(service)
+    })
+    .await;
     fake.remove(known::services(), "ns", "svc");
     fake.wait_for(
         known::endpoints(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use kontiki_api::model;
 use kontiki_json::Value;
+use kontiki_schema::patch::json;
 use serde::Serialize;
 
 use crate::discovery::endpointslice::plan::{self as slices, endpoint, families, is_ready};
@@ -111,15 +112,6 @@ impl Subsets {
         self.subsets.iter().map(value).collect()
     }
 
-    /// Whether stored subsets have as many addresses. A webhook may have changed them.
-    pub(super) fn has_shape_of(&self, stored: &[Value]) -> bool {
-        let has_lengths = |(own, stored): (&Subset, &Value)| {
-            let lengths = LISTS.map(|name| stored[name].as_array().map_or(0, Vec::len));
-            lengths == own.lists.each_ref().map(Vec::len)
-        };
-        self.subsets.len() == stored.len() && self.subsets.iter().zip(stored).all(has_lengths)
-    }
-
     /// The patch for an object that has the `earlier` subsets of the same Service. `None` if more
     /// than addresses have changed.
     pub(super) fn patch_from(
@@ -142,6 +134,15 @@ impl Subsets {
         }
         Some(patch)
     }
+}
+
+/// The subsets that a patch leads to, unless admission changes them.
+pub(super) fn patched(subsets: &[Value], patch: &[Operation]) -> Option<Vec<Value>> {
+    let mut object = Value::Null;
+    object["subsets"] = subsets.to_vec().into();
+    let patch = json::parse_patch(&serde_json::to_vec(patch).ok()?).ok()?;
+    json::apply(&mut object, patch).ok()?;
+    object["subsets"].as_array().cloned()
 }
 
 fn patch_list(
@@ -229,14 +230,13 @@ mod tests {
         let service = service();
         let subsets = Subsets::new(&service, vec![pod(1, true), pod(2, false)]);
         let got = subsets.to_values(&service);
-        assert!(!subsets.is_truncated && subsets.has_shape_of(&got));
+        assert!(!subsets.is_truncated);
         assert_eq!(
             LISTS.map(|list| &got[0][list][0]["ip"]),
             [&json!("10.1.0.1"), &json!("10.1.0.2")]
         );
         assert_eq!(got[0]["ports"], json!([{"port": 80, "protocol": "TCP"}]));
         let many = Subsets::new(&service, (0..1200).map(|n| pod(n, n >= 300)).collect());
-        assert!(!many.has_shape_of(&got));
         let got = many.to_values(&service);
         let counts = LISTS.map(|list| got[0][list].as_array().map_or(0, Vec::len));
         assert_eq!((many.is_truncated, counts), (true, [900, 100]));
@@ -280,16 +280,11 @@ mod tests {
         fn a_patch_leads_to_the_object_that_would_be_written_whole(old in pods(), new in pods()) {
             let service = service();
             let [old, new] = [old, new].map(|pods| Subsets::new(&service, pods));
-            let object = |subsets: &Subsets| json!({"subsets": subsets.to_values(&service)});
             let Some(patch) = new.patch_from(&old, &service) else {
                 prop_assert!(old.subsets.is_empty() != new.subsets.is_empty());
                 return Ok(());
             };
-            let patch = serde_json::to_vec(&patch).expect("JSON");
-            let patch = kontiki_schema::patch::json::parse_patch(&patch).expect("a patch");
-            let mut patched = object(&old);
-            kontiki_schema::patch::json::apply(&mut patched, patch).expect("it applies");
-            prop_assert_eq!(patched, object(&new));
+            prop_assert_eq!(patched(&old.to_values(&service), &patch), Some(new.to_values(&service)));
         }
     }
 }
