@@ -109,6 +109,7 @@ impl KubeletServerFixture {
             config.settings.cgroup_root.clone_from(&node.cgroup);
             config.cri_socket.clone_from(&node.containerd.socket);
             let sources = ServerSources {
+                volume_jobs: None,
                 pods: Arc::new(UnsyncedPods),
                 cgroups: Arc::new(KernelCgroups::default()),
                 host: Arc::new(KernelStats),

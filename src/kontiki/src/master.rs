@@ -7,6 +7,7 @@ pub(crate) mod controller_runtime;
 pub(crate) mod duplicate;
 mod epoch;
 pub(crate) mod store;
+mod volume_copies;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -280,7 +281,9 @@ async fn start_components(
         release_keys: Box::new(move || dirs.release_keys()),
     });
     let server_tokens = Arc::new(kontiki_endpoints::ServerTokens::default());
+    let volume_backups = Arc::new(kontiki_volumecopies::BackupsEndpoint::default());
     let endpoints = KontikiHttpEndpoints {
+        volume_backups: Some(volume_backups.clone()),
         tokens: server_tokens.clone(),
         version: *version::VERSION,
         membership: store.clone(),
@@ -383,11 +386,24 @@ async fn start_components(
     let peers = certificates.all_masters_client.clone();
     peers.watch_masters(&api, config.location(), tasks, drop);
     images.start_sync(ImageClient(peers), tasks)?;
+    let informers = SharedInformerFactory::new(api.clone(), tasks.clone());
+    let backups = {
+        let _entered = controller_runtime::handle()?.enter();
+        volume_copies::storage(
+            node,
+            (store.cluster_id(), &encrypted),
+            &apiserver,
+            &informers,
+            tasks,
+        )
+    };
+    volume_backups.0.get_or_init(|| Arc::downgrade(&backups));
     let control_plane = ControlPlane {
+        backups,
         cluster_id: store.cluster_id().to_owned(),
         holder_identity: format!("{}_{:016x}", config.node.name, store.node_id()),
         apiserver: apiserver.clone(),
-        informers: SharedInformerFactory::new(api.clone(), tasks.clone()),
+        informers,
         members: Arc::new(RaftMembers(store.clone())),
         loops: control_loops(
             node,

@@ -40,6 +40,17 @@ pub const FURTHER_DIRECTORIES: &str = "...";
 pub const NODE_ANNOTATION: &str = "kontiki.dev/local-volume-node";
 /// The annotation of a provisioned PersistentVolume with its [`VolumeState`].
 pub const STATE_ANNOTATION: &str = "kontiki.dev/local-volume-state";
+/// The annotation of a provisioned PersistentVolume that is about to get another directory. No pod
+/// is scheduled for it or mounts it anew. Its value names the operation.
+pub const HOLD_ANNOTATION: &str = "kontiki.dev/local-volume-hold";
+/// The annotation of a Node with the volumes of which it has or receives a second copy, separated
+/// by commas. The kubelet writes it.
+pub const STANDBYS_ANNOTATION: &str = "kontiki.dev/local-volume-standbys";
+/// The annotation of a Node that stores backups of volumes. The kubelet writes it.
+pub const HAS_BACKUPS_ANNOTATION: &str = "kontiki.dev/has-volume-backups";
+/// Follows the name of a volume in that of a deleted directory which another one has replaced, so
+/// that it is never recovered as the volume.
+pub const REPLACED_SUFFIX: &str = "-replaced";
 /// The condition of a claim whose volume has lost its directory or its node.
 pub const DATA_LOST: &str = "DataLost";
 /// The reason for [`DATA_LOST`] if the node lacks the directory.

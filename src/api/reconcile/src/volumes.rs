@@ -13,13 +13,15 @@ use kontiki_api::core_v1::{
     PersistentVolumeReclaimPolicy,
 };
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::local_volumes::{NODE_ANNOTATION, SNAPSHOT_GROUP};
+use kontiki_api::local_volumes::{
+    self, NODE_ANNOTATION, SNAPSHOT_GROUP, STATE_ANNOTATION, VolumeState,
+};
 use kontiki_api::meta::null_is_default;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::storage_v1::VolumeBindingMode;
 use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_api::well_known::STORAGE_CLASS_ANNOTATION;
-use kontiki_api::{ObjectMeta, OpenEnum, Quantity, view};
+use kontiki_api::{ObjectMeta, OpenEnum, Quantity, model, view};
 use kontiki_json::Value;
 
 /// The annotation of a claim with the node that the scheduler has selected for its first pod.
@@ -29,6 +31,8 @@ pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The annotation of volumes and claims that were bound by a component of the cluster and not by
 /// their creators.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+/// The annotation of a volume with the provisioner that has created it.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 
 /// A PersistentVolume.
 #[view(of = core_v1::PersistentVolume)]
@@ -154,6 +158,7 @@ pub struct ClaimResources {
 pub struct StorageClass {
     pub metadata: ObjectMeta,
     pub provisioner: String,
+    pub parameters: BTreeMap<String, String>,
     pub reclaim_policy: OpenEnum<PersistentVolumeReclaimPolicy>,
     pub volume_binding_mode: OpenEnum<VolumeBindingMode>,
     pub mount_options: Vec<String>,
@@ -204,10 +209,34 @@ impl PersistentVolume {
         modes.is_empty() || modes.iter().any(is_for_many_nodes)
     }
 
-    /// Whether the volume's node affinity allows a node.
+    /// Whether the volume's node affinity allows a node, and it is not held.
     pub fn is_usable_on(&self, node: &ObjectMeta) -> bool {
         let required = self.spec.node_affinity.required.as_ref();
-        required.is_none_or(|r| r.matches(node))
+        required.is_none_or(|r| r.matches(node)) && self.hold().is_none()
+    }
+
+    /// The value of [`local_volumes::HOLD_ANNOTATION`].
+    pub fn hold(&self) -> Option<&str> {
+        let annotations = &self.metadata.annotations;
+        annotations
+            .get(local_volumes::HOLD_ANNOTATION)
+            .map(|v| &**v)
+    }
+
+    /// The name of the node of a volume that Kontiki has provisioned. Without
+    /// [`NODE_ANNOTATION`], it is the hostname in the node affinity.
+    pub fn provisioned_node(&self) -> Option<&str> {
+        let m = &self.metadata;
+        if !m.finalizers.iter().any(|f| f == local_volumes::FINALIZER) {
+            return None;
+        }
+        if let Some(node) = m.annotations.get(NODE_ANNOTATION) {
+            return Some(node);
+        }
+        let required = self.spec.node_affinity.required.as_ref()?;
+        let term = required.node_selector_terms.first()?;
+        let hostname = term.match_expressions.first()?.values.first()?;
+        Some(hostname)
     }
 
     /// The node whose disk has the only copy of the volume: that of a provisioned local volume, or
@@ -263,6 +292,54 @@ impl PersistentVolume {
             && have.volume_mode.or(default_mode) == want.volume_mode.or(default_mode)
             && access_modes.all(|m| have.access_modes.contains(m))
     }
+}
+
+/// The node affinity of a local volume on a node; `None` if that has no hostname label.
+pub fn local_node_affinity(node: &ObjectMeta) -> Option<Value> {
+    let hostname = node.labels.get(HOSTNAME_LABEL)?;
+    Some(model!(core_v1::VolumeNodeAffinity, {
+        "required": {"nodeSelectorTerms": [{"matchExpressions": [
+            {"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]},
+        ]}]},
+    }))
+}
+
+/// A new local volume that is reserved for a claim; `None` if the node has no directory for it.
+pub fn new_local_volume(
+    name: &str,
+    claim: &PersistentVolumeClaim,
+    class: &StorageClass,
+    node: &ObjectMeta,
+) -> Option<Value> {
+    let directory = node
+        .annotations
+        .get(local_volumes::VOLUMES_ROOT_ANNOTATION)?;
+    let (m, affinity) = (&claim.metadata, local_node_affinity(node)?);
+    Some(model!(core_v1::PersistentVolume, {
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {
+            "name": name,
+            "annotations": {
+                PROVISIONED_BY: local_volumes::PROVISIONER, NODE_ANNOTATION: node.name,
+                STATE_ANNOTATION: VolumeState::Unused.as_str(),
+            },
+            "finalizers": [local_volumes::FINALIZER],
+        },
+        "spec": {
+            "capacity": {"storage": claim.spec.resources.requests.get("storage")},
+            "accessModes": claim.spec.access_modes, "volumeMode": "Filesystem",
+            "storageClassName": class.metadata.name,
+            "persistentVolumeReclaimPolicy":
+                class.reclaim_policy.or(PersistentVolumeReclaimPolicy::Delete),
+            "local": {"path": format!("{directory}/{name}")},
+            "nodeAffinity": affinity,
+            "claimRef": {
+                "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace,
+                "name": m.name, "uid": m.uid,
+            },
+            "mountOptions"?: Some(&class.mount_options).filter(|o| !o.is_empty()),
+        },
+    }))
 }
 
 /// The volumes that a claim can be bound to, best first: the volumes that were reserved for it, or

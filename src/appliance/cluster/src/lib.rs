@@ -26,6 +26,8 @@ mod revocation;
 pub mod rollout;
 mod timer;
 pub mod untrusted;
+pub mod volume_copies;
+pub mod volume_operations;
 pub mod volumes;
 
 use kontiki_api::{Resource, interned};

@@ -1,4 +1,4 @@
-//! Scheduled snapshots.
+//! Scheduled snapshots, and backups of volumes.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,10 +17,11 @@ fn directory_or_url(text: &str) -> Result<Value, FieldErrors> {
 }
 
 crate::settings! {
-    /// Scheduled snapshots.
+    /// Scheduled snapshots, and backups of volumes.
     #[section("backups", Masters)]
     pub struct BackupSettings {
-        /// Interval between snapshots of the state; 0s to disable them
+        /// Interval between snapshots of the state, and between backups of each volume; 0s to
+        /// disable them
         #[setting(Cluster, Live)]
         pub interval: Duration = "12h",
         /// Number of the newest scheduled snapshots to keep, beside one for each of the last 6
@@ -31,6 +32,13 @@ crate::settings! {
         #[setting(Cluster, Live, computed("snapshots in the data directory"),
             form(forms::destination), flag(Some(directory_or_url)), shown_as("DIR|URL"))]
         pub destination: String,
+        /// Percent of its volumes' disk that a node gives to backups of other nodes' volumes, while
+        /// the destination is on the masters; 0 for none
+        #[setting(Cluster, Live, range(0, 90))]
+        pub volume_disk_percent: u32 = "20",
+        /// Time for which the backups of a deleted volume are kept
+        #[setting(Cluster, Live)]
+        pub deleted_volume_retention: Duration = "720h",
         /// URL of the S3-compatible service, as in `https://HOST:9000`
         #[setting(Cluster, Live, computed("Amazon S3"), form(forms::url), shown_as("URL"))]
         pub s3_endpoint: Option<String>,

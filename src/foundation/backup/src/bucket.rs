@@ -1,6 +1,7 @@
 //! Uploads, lists, reads and deletes snapshots in an S3-compatible bucket.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,9 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path;
-use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig};
+use object_store::{
+    MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, RetryConfig,
+};
 
 use crate::Error;
 use crate::credentials::CredentialSource;
@@ -53,7 +56,7 @@ impl Clients {
 }
 
 /// A bucket with a prefix for all object names.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Bucket {
     clients: Arc<Clients>,
     prefix: String,
@@ -152,8 +155,57 @@ impl Bucket {
         Ok(entries.collect())
     }
 
+    /// The last part of the name, and the size, of each object in and below a directory.
+    pub(crate) async fn list_below(&self, directory: &str) -> Result<Vec<(String, u64)>, Error> {
+        let objects = self.clients.plain.list(Some(&self.path(directory)));
+        let entry = |o: ObjectMeta| (o.location.filename().unwrap_or_default().to_owned(), o.size);
+        let entries = objects.map_ok(entry).try_collect().await;
+        entries.map_err(self.error("list a backup"))
+    }
+
+    pub(crate) async fn subdirectories(&self, directory: &str) -> Result<Vec<String>, Error> {
+        let path = self.path(directory);
+        let found = self.clients.plain.list_with_delimiter(Some(&path)).await;
+        let prefixes = found
+            .map_err(self.error("list the backups"))?
+            .common_prefixes;
+        let names = prefixes.iter().filter_map(Path::filename);
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// `None` if the object does not exist, or ends before the range.
+    pub(crate) async fn read_range(
+        &self,
+        name: &str,
+        range: Option<Range<u64>>,
+    ) -> Result<Option<Bytes>, Error> {
+        let (client, path) = (&self.clients.plain, self.path(name));
+        let read = match range.clone() {
+            Some(range) => client.get_range(&path, range).await,
+            None => async { client.get(&path).await?.bytes().await }.await,
+        };
+        match (read, range) {
+            (Ok(content), _) => Ok(Some(content)),
+            (Err(object_store::Error::NotFound { .. }), _) => Ok(None),
+            (Err(_), Some(range)) if client.head(&path).await.is_ok_and(|o| o.size < range.end) => {
+                Ok(None)
+            }
+            (Err(e), _) => Err(self.error("read a backup")(e)),
+        }
+    }
+
+    /// Writes an object with one request.
+    pub(crate) async fn put(&self, name: &str, content: Bytes) -> Result<(), Error> {
+        let mut upload = BucketUpload {
+            operation: "write a backup",
+            ..self.upload(name)
+        };
+        upload.begin(content, false).await
+    }
+
     pub(crate) fn upload(&self, name: &str) -> BucketUpload {
         BucketUpload {
+            operation: "write a snapshot",
             clients: Arc::clone(&self.clients),
             display_url: self.display_url.clone(),
             path: self.path(name),
@@ -176,7 +228,7 @@ impl Bucket {
     pub(crate) async fn delete(&self, name: &str) -> Result<(), Error> {
         match self.clients.plain.delete(&self.path(name)).await {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
-            deleted => deleted.map_err(self.error("delete a snapshot")),
+            deleted => deleted.map_err(self.error("delete an object")),
         }
     }
 }
@@ -184,6 +236,8 @@ impl Bucket {
 /// An object that is being uploaded. It appears when the upload is complete.
 #[derive(Debug)]
 pub(crate) struct BucketUpload {
+    /// For messages.
+    operation: &'static str,
     clients: Arc<Clients>,
     display_url: String,
     path: Path,
@@ -238,7 +292,7 @@ impl BucketUpload {
 
     fn error(&self, source: object_store::Error) -> Error {
         Error::Bucket {
-            operation: "write a snapshot",
+            operation: self.operation,
             destination: self.display_url.clone(),
             source,
         }

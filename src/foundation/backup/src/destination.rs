@@ -22,11 +22,11 @@ const READ_BYTES: usize = 256 * 1024;
 pub struct BackupDestination {
     /// The path or URL, for messages.
     display_name: String,
-    kind: DestinationKind,
+    pub(crate) kind: DestinationKind,
 }
 
 #[derive(Debug)]
-enum DestinationKind {
+pub(crate) enum DestinationKind {
     Directory(PathBuf),
     Bucket(Bucket),
 }

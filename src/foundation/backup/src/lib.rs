@@ -1,5 +1,5 @@
 //! Stores snapshots of a cluster's state in a directory of this machine, or in an S3-compatible
-//! bucket.
+//! bucket, and beside them the repositories of its volumes.
 //!
 //! **Job.** Writes snapshots atomically, lists, reads and deletes them, and decides which ones are
 //! old ([`retention`]) and when the next one is due ([`schedule`]).
@@ -20,6 +20,7 @@ mod directory;
 mod name;
 // In-memory pipes between blocking threads and asynchronous tasks.
 mod pipe;
+mod repositories;
 pub mod retention;
 pub mod schedule;
 #[cfg(test)]

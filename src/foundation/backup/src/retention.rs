@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use jiff::Timestamp;
+
 use crate::{SnapshotEntry, SnapshotName};
 
 /// The length of a period in seconds, and for how many of them the first snapshot is kept. Only
@@ -37,31 +39,27 @@ pub fn names_to_delete(
         return Vec::new();
     }
     let all = scheduled(entries, &verified.cluster);
-    let mut kept = BTreeSet::from([verified]);
+    let old = expired(&Vec::from_iter(all.iter().map(|name| name.time)), keep);
+    let old = old.map(|index| all[index].clone());
+    old.filter(|name| name != verified).collect()
+}
+
+/// The positions of the backups to delete, among those with these times, the oldest first.
+pub fn expired(times: &[Timestamp], keep: usize) -> impl Iterator<Item = usize> + use<> {
+    let mut kept = BTreeSet::new();
     for (seconds, count) in HISTORY {
         let mut firsts = BTreeMap::new();
-        for (index, name) in all.iter().enumerate() {
-            firsts
-                .entry(name.time.as_second() / seconds)
-                .or_insert(index);
+        for (index, time) in times.iter().enumerate() {
+            firsts.entry(time.as_second() / seconds).or_insert(index);
         }
         let firsts = BTreeSet::from_iter(firsts.into_values());
-        kept.extend(
-            firsts
-                .into_iter()
-                .rev()
-                .take(count)
-                .map(|index| &all[index]),
-        );
+        kept.extend(firsts.into_iter().rev().take(count));
     }
-    let mut old = beyond_newest(entries, &verified.cluster, keep);
-    old.retain(|name| !kept.contains(name));
-    old
+    (0..times.len().saturating_sub(keep.max(1))).filter(move |index| !kept.contains(index))
 }
 
 #[cfg(test)]
 mod tests {
-    use jiff::Timestamp;
     use proptest::prelude::*;
 
     use super::*;

@@ -20,6 +20,7 @@ use kontiki_operator::Operator;
 use kontiki_reconcile::{Api, SharedInformerFactory};
 use kontiki_scheduler::Scheduler;
 use kontiki_updater::NodeState;
+use kontiki_volumecopies::BackupStorage;
 
 /// The control plane of a master.
 pub(crate) struct ControlPlane {
@@ -36,6 +37,8 @@ pub(crate) struct ControlPlane {
     pub(crate) loops: Option<ControlLoops>,
     /// The controllers of the ClusterConfig, and what this master runs with.
     pub(crate) operator: Option<(Arc<Operator>, Arc<NodeState>)>,
+    /// Where volumes are backed up.
+    pub(crate) backups: Arc<BackupStorage>,
     pub(crate) metrics: Metrics,
 }
 
@@ -104,6 +107,8 @@ impl LeaderCallbacks for ControlPlane {
                 &self.informers,
                 group,
             );
+            let (backups, clock) = (self.backups.clone(), Arc::new(SystemClock));
+            kontiki_volumecopies::start(backups, &api, &self.informers, clock, group);
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod aggregator;
 pub(crate) mod issuer_documents;
+pub(crate) mod kubelet_connection;
 pub(crate) mod resource_metrics;
 pub(crate) mod service_endpoints;
 mod silences;

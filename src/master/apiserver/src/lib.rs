@@ -39,6 +39,7 @@ pub use admission::{
 };
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
 pub use config::{ApiServerConfig, DashboardFiles, Explain, KubeletAccess};
+pub use egress::kubelet_connection::KubeletConnection;
 pub use engine::fence::Leader;
 pub use engine::write::STORE_EVENT_SOURCE;
 pub use kinds::kind::built_in_resources;

@@ -27,6 +27,7 @@ use crate::config::ApiServerConfig;
 use crate::dispatch::Dispatcher;
 use crate::egress::aggregator::Aggregator;
 use crate::egress::issuer_documents::IssuerDocumentClient;
+use crate::egress::kubelet_connection::KubeletConnection;
 use crate::egress::resource_metrics::ResourceMetrics;
 use crate::egress::streams::{PodDialer, StreamProxy, StreamTls};
 use crate::egress::tunnels::Tunnels;
@@ -140,6 +141,16 @@ impl RunningApiServer {
         let leases = kinds.built_in_kind("coordination.k8s.io", "leases");
         let lease_revision = |node: &str| Some(leases.cache.get("kube-node-lease", node)?.revision);
         self.dispatcher.streams.tunnels.silent_nodes(lease_revision)
+    }
+
+    /// Connects to the kubelet of a node.
+    ///
+    /// # Errors
+    /// The node does not exist, or is not reached.
+    pub async fn connect_to_kubelet(&self, node: &str) -> std::io::Result<KubeletConnection> {
+        let node = kontiki_api::ObjectReader::get(&*self.dispatcher.engine, "", "nodes", "", node);
+        let node = node.ok_or_else(|| std::io::Error::other("it is not in the cluster"))?;
+        KubeletConnection::open(&self.dispatcher.streams, &node).await
     }
 
     /// Reports at `/readyz` why scheduler and controllers do not run on this leader. `None` if they

@@ -1,5 +1,6 @@
 //! Serves Kontiki's own HTTP endpoints below `/kontiki/v1/`: `servers` (a machine joins as a
-//! master), `members`, `snapshot`, `recovery-file`, `secrets`, `service-accounts` and `images`.
+//! master), `members`, `snapshot`, `recovery-file`, `secrets`, `service-accounts`, `images` and
+//! `volume-backups`.
 //!
 //! Entry point: [`KontikiHttpEndpoints`], which the API server calls.
 //!
@@ -113,6 +114,8 @@ pub struct KontikiHttpEndpoints {
     pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
     /// The images that were pushed to the cluster.
     pub images: Arc<PushedImages>,
+    /// Lists the backups of volumes.
+    pub volume_backups: Option<Arc<dyn CustomEndpoints>>,
     /// Answers all other paths.
     pub others: Option<Arc<dyn CustomEndpoints>>,
 }
@@ -123,6 +126,9 @@ impl CustomEndpoints for KontikiHttpEndpoints {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
             (_, ["images", ..]) => self.images.answer(&call, &*self.membership).await,
+            ("GET", ["volume-backups"]) if let Some(backups) = &self.volume_backups => {
+                backups.handle(call).await
+            }
             ("POST", ["servers"]) => self.join(&call).await,
             ("GET", ["members"]) => {
                 let (members, lost_quorum) = self.members_and_quorum_problem().await?;
@@ -422,6 +428,7 @@ mod tests {
             encryption: None,
             service_account_keys: None,
             images: images::tests::without_blobs(),
+            volume_backups: None,
             others: None,
         };
         let call = async |method: &str, path: &str, body: Value| {

@@ -188,7 +188,11 @@ impl Kubelet {
         }
         let lister: Arc<dyn pod::view::PodLister> = Arc::new(context.pods.clone());
         let host = host.stats;
+        let (config, pods) = (&context.config, (context.cgroups.clone(), &context.runtime));
+        let volume_jobs =
+            volumes::local_volumes::start(config, &context.volumes, pods, informers, tasks);
         let sources = ServerSources {
+            volume_jobs: Some(volume_jobs),
             pods: lister.clone(),
             cgroups: context.cgroups.clone(),
             host: host.clone(),
@@ -219,8 +223,6 @@ impl Kubelet {
         let volume_guard = eviction.volume_guard.clone();
         eviction.start(tasks);
         node::status::start(context, workers.outdated_status(), address.port(), tasks);
-        let (config, cgroups) = (&context.config, context.cgroups.clone());
-        volumes::local_volumes::start(config, &context.volumes, cgroups, informers, tasks);
         node::lease::start(context, tasks);
         Ok(Kubelet {
             address,

@@ -5,7 +5,7 @@
 //!
 //! Paths: `/healthz`, `/pods`, `/runningpods/`, `/configz`, `/metrics`, `/metrics/resource`,
 //! `/metrics/cadvisor`, `/metrics/probes`, `/stats/summary`, `/stats/history`, `/logs/`,
-//! `/diagnostics/{part}`,
+//! `/diagnostics/{part}`, `/volume-jobs/v1`,
 //! `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1)
 //! and `/portForward/{namespace}/{pod}`. Authorization is delegated to the API server ([`access`]).
 //! Only [`kontiki_fencing::WITNESS_PATH`] is open to all.
@@ -25,6 +25,7 @@ use kontiki_host::cgroups::Cgroups;
 use kontiki_json::Value;
 use kontiki_listener::{ConnectionLimits, HttpListener, HttpTransport};
 use kontiki_reconcile::Api;
+use kontiki_volumejobs::VolumeJobs;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -97,6 +98,8 @@ pub struct ServerSources {
     pub host: Arc<dyn HostStats>,
     /// The usage of the volumes of PersistentVolumeClaims.
     pub volume_claims: Arc<UsedClaims>,
+    /// Copies local volumes for the leader.
+    pub volume_jobs: Option<Arc<VolumeJobs>>,
     /// Facts about the machine.
     pub machine: MachineInfo,
     /// The kubelet's metrics.
@@ -123,6 +126,7 @@ struct ServerState {
     stream_permits: Arc<Semaphore>,
     usage_history: usage_history::UsageHistory,
     diagnostics: Option<Arc<dyn Diagnostics>>,
+    volume_jobs: Option<Arc<VolumeJobs>>,
     witness: Option<Arc<kontiki_fencing::Witness>>,
 }
 
@@ -168,6 +172,7 @@ pub async fn serve(
         stream_permits: Arc::new(Semaphore::new(STREAMS_MAX)),
         usage_history: usage_history::UsageHistory::start(tasks),
         diagnostics: config.diagnostics.clone(),
+        volume_jobs: sources.volume_jobs,
         witness: config.witness.clone(),
     });
     let mut server = HttpListener::new(HttpTransport::Tls(tls));

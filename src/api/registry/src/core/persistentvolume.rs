@@ -79,8 +79,14 @@ impl Strategy for PersistentVolume {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
+        let [to, from] = [new, old].map(|volume| {
+            let annotations = kontiki_model::metadata(volume).annotations();
+            annotations
+                .entry(kontiki_api::local_volumes::NODE_ANNOTATION)
+                .opt()
+        });
         let [new, old] = [new, old].map(|volume| core_v1::PersistentVolume::of(volume).spec());
-        update::validate(&mut errors, new, old);
+        update::validate(&mut errors, new, old, to.is_some() && to != from);
         errors
     }
 

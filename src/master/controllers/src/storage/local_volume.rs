@@ -14,7 +14,7 @@ use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of};
 use crate::storage::local_volume_loss;
 use crate::storage::local_volume_requests::{
-    BY_NODE, DirectoryRequests, DirectoryResults, directory_copy_request, local_volume_node,
+    BY_NODE, DirectoryRequests, DirectoryResults, directory_copy_request,
 };
 use crate::views::{NodeView, PersistentVolume};
 
@@ -31,11 +31,11 @@ struct LocalVolumeController {
 pub fn start(context: &ControllerContext) {
     let volumes = context.cached_client::<PersistentVolume>(known::persistentvolumes(), NAME);
     volumes.add_indexer(BY_NODE, |v| {
-        Vec::from_iter(local_volume_node(v).map(str::to_owned))
+        Vec::from_iter(v.provisioned_node().map(str::to_owned))
     });
     let nodes = context.cached_client::<NodeView>(known::nodes(), NAME);
     // The keys are node names.
-    let queue = queue_of(&volumes, |v| local_volume_node(v).map(str::to_owned));
+    let queue = queue_of(&volumes, |v| v.provisioned_node().map(str::to_owned));
     let q = queue.clone();
     nodes.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
     let claims = context.cached_client(known::persistentvolumeclaims(), NAME);

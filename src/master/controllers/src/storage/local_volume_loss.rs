@@ -17,14 +17,13 @@ use kontiki_reconcile::{Action, CallError, EventRecorder, Informer, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of};
-use crate::storage::local_volume_requests::local_volume_node;
 use crate::views::{NodeView, PersistentVolume, PersistentVolumeClaim};
 
 const BY_HOST: &str = "host";
 
 /// The name or the host name of the only node that has a volume.
 fn host_of(volume: &PersistentVolume) -> Option<&str> {
-    local_volume_node(volume).or_else(|| volume.only_host())
+    volume.provisioned_node().or_else(|| volume.only_host())
 }
 
 struct LossController {
@@ -117,7 +116,7 @@ fn plan(
         (_, true) => (
             DIRECTORY_MISSING,
             format!(
-                "the node {node_name} no longer has the data of the volume {name}. Mount its disk or restore its directory"
+                "the node {node_name} no longer has the data of the volume {name}. Mount its disk"
             ),
         ),
         _ => {
@@ -127,7 +126,13 @@ fn plan(
         }
     };
     let command = confirm_loss_command(&metadata.namespace, &metadata.name);
-    let message = format!("{problem}, or start with an empty volume: `{command}`");
+    let restore = format!(
+        "kontiki volume restore {} -n {}",
+        metadata.name, metadata.namespace
+    );
+    let message = format!(
+        "{problem}, restore a backup with `{restore}`, or start with an empty volume: `{command}`"
+    );
     let condition = Condition::new(DATA_LOST, "True", reason, &message, now);
     let is_same = |old: &Value| {
         let old = PersistentVolumeClaimCondition::of(old);
@@ -158,11 +163,14 @@ impl Reconciler<String> for LossController {
         else {
             return Ok(Action::AwaitChange);
         };
+        if volume.hold().is_some() {
+            return Ok(Action::AwaitChange);
+        }
         let claim = volume.spec.claim_ref.as_ref();
         let claim = claim
             .and_then(|claim| self.claims.get(&claim.namespace, &claim.name))
             .filter(|claim| volume.is_reserved_for(claim) && claim.spec.volume_name == *name);
-        let is_provisioned = local_volume_node(volume).is_some();
+        let is_provisioned = volume.provisioned_node().is_some();
         let node = self.nodes.get("", node_name).or_else(|| {
             let mut all = self.nodes.list().into_iter().filter(|_| !is_provisioned);
             all.find(|node| {

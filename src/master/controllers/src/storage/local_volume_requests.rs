@@ -18,7 +18,7 @@ use crate::views::{NodeView, PersistentVolume};
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further
 /// requests wait, because annotations are limited in size.
 const REQUESTS_MAX: usize = 64;
-/// The index of volumes by [`local_volume_node`].
+/// The index of volumes by [`PersistentVolume::provisioned_node`].
 pub(crate) const BY_NODE: &str = "local-volume-node";
 
 /// The requests of one controller, by directory name.
@@ -102,20 +102,4 @@ pub(crate) fn directory_copy_request(
         source: source.to_owned(),
         claim: claim.map(|c| (c.namespace, c.name)),
     }
-}
-
-/// The name of the node of a volume that Kontiki has provisioned. Without
-/// [`local_volumes::NODE_ANNOTATION`], it is the hostname in the node affinity.
-pub(crate) fn local_volume_node(volume: &PersistentVolume) -> Option<&str> {
-    let m = &volume.metadata;
-    if !m.finalizers.iter().any(|f| f == local_volumes::FINALIZER) {
-        return None;
-    }
-    if let Some(node) = m.annotations.get(local_volumes::NODE_ANNOTATION) {
-        return Some(node);
-    }
-    let required = volume.spec.node_affinity.required.as_ref()?;
-    let term = required.node_selector_terms.first()?;
-    let hostname = term.match_expressions.first()?.values.first()?;
-    Some(hostname)
 }

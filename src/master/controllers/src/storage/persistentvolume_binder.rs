@@ -21,7 +21,7 @@ use kontiki_model::core_v1::{
     PersistentVolumeReclaimPolicy,
 };
 use kontiki_model::metadata_mut;
-use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
+use kontiki_reconcile::volumes::{BIND_COMPLETED, BOUND_BY_CONTROLLER, PROVISIONED_BY};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, EventType, Informer, InformerEvent, NO_SUBRESOURCE,
     ObjectRef, Reconciler, WorkQueue,
@@ -37,8 +37,6 @@ use matching::{default_class, find_volume, named_volume_refusal};
 /// One worker, so that no volume is chosen for two claims.
 const WORKERS: usize = 1;
 const NAME: &str = "persistentvolume-controller";
-/// The annotation of a volume with its provisioner.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 /// How often a claim that waits for its data source is reconciled.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

@@ -3,10 +3,12 @@
 use std::sync::Arc;
 
 use http::{Method, Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
 use kontiki_api::{ApiError, Reason};
 use kontiki_base::{Metrics, metrics};
 use kontiki_json::Value;
 use kontiki_listener::{HttpPeer, HttpRequest};
+use kontiki_volumejobs::protocol;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -53,6 +55,7 @@ enum KubeletRoute<'a> {
     Summary,
     UsageHistory,
     Diagnostics(&'a str),
+    VolumeJobs,
     ContainerLogs(ContainerRef<'a>),
     Stream(StreamKind, ContainerRef<'a>),
 }
@@ -90,6 +93,7 @@ impl<'a> KubeletRoute<'a> {
             ("stats", ["summary"]) => KubeletRoute::Summary,
             ("stats", ["history"]) => KubeletRoute::UsageHistory,
             ("diagnostics", [part]) => KubeletRoute::Diagnostics(part),
+            _ if path == protocol::PATH => KubeletRoute::VolumeJobs,
             ("containerLogs", [_, _, _]) => KubeletRoute::ContainerLogs(container_ref(true)?),
             ("exec", _) => KubeletRoute::Stream(StreamKind::Exec, container_ref(true)?),
             ("attach", _) => KubeletRoute::Stream(StreamKind::Attach, container_ref(true)?),
@@ -113,6 +117,7 @@ impl<'a> KubeletRoute<'a> {
             KubeletRoute::NodeLogs(_) => "logs",
             KubeletRoute::Summary | KubeletRoute::UsageHistory => "stats",
             KubeletRoute::Diagnostics(_) => "diagnostics",
+            KubeletRoute::VolumeJobs => "volume-jobs",
             KubeletRoute::ContainerLogs(_) => "containerLogs",
             KubeletRoute::Stream(StreamKind::Exec, _) => "exec",
             KubeletRoute::Stream(StreamKind::Attach, _) => "attach",
@@ -126,6 +131,7 @@ impl<'a> KubeletRoute<'a> {
                 [Method::GET, Method::POST].contains(method)
             }
             KubeletRoute::ContainerLogs(_) => method == Method::GET,
+            KubeletRoute::VolumeJobs => method == Method::POST,
             _ => [Method::GET, Method::HEAD].contains(method),
         }
     }
@@ -214,6 +220,14 @@ async fn dispatch(
             let missing = || ApiError::new(Reason::NotFound, "this kubelet has no diagnostics");
             let diagnostics = state.diagnostics.as_ref().ok_or_else(missing)?;
             response::json(&diagnostics.part(part).await?)
+        }
+        KubeletRoute::VolumeJobs => {
+            let missing = || ApiError::new(Reason::NotFound, "this kubelet copies no volumes");
+            let jobs = state.volume_jobs.as_ref().ok_or_else(missing)?;
+            let request = Limited::new(req.into_body(), protocol::MESSAGE_BYTES_MAX).collect();
+            let request = (request.await).map_err(|e| ApiError::bad_request(e.to_string()))?;
+            let reply = jobs.handle(request.to_bytes()).await;
+            response::with_content_type("application/octet-stream", response::full_body(reply))
         }
         KubeletRoute::ContainerLogs(container) => {
             container_logs::handle(state, container, &query).await?

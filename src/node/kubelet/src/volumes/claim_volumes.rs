@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{VolumeState, is_volume_or_snapshot_name};
-use kontiki_api::{conditions, model};
+use kontiki_api::local_volumes::{
+    HOLD_ANNOTATION, NODE_ANNOTATION, VolumeState, is_volume_or_snapshot_name,
+};
+use kontiki_api::{ObjectMeta, conditions, model};
 use kontiki_base::error_chain;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{
@@ -23,7 +25,7 @@ use crate::pod::events;
 use crate::pod::view::Pod;
 use crate::pod::view::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
 use crate::volumes::plugins::iscsi::IscsiVolume;
-use crate::volumes::plugins::local::{LocalVolume, Provisioned};
+use crate::volumes::plugins::local::{LocalVolume, Provisioned, has_mounted};
 use crate::volumes::plugins::nfs::NfsVolume;
 
 mod expansion_error;
@@ -181,6 +183,22 @@ impl Volumes {
             .insert(&pod.metadata.uid, &pod_volume.name, used);
     }
 
+    /// Keeps a pod from a directory that another one replaces, or has replaced.
+    fn check_volume_is_here(&self, pod: &Pod, volume: &ObjectMeta) -> Result<(), VolumeError> {
+        let node = volume.annotations.get(NODE_ANNOTATION);
+        if let Some(node) = node.filter(|node| **node != self.node_name) {
+            return Err(VolumeError::Invalid(format!(
+                "the volume is on the node {node}; delete this pod, so that another starts there"
+            )));
+        }
+        let is_held = volume.annotations.contains_key(HOLD_ANNOTATION);
+        if is_held && !has_mounted(&self.pods_dir, &pod.metadata.uid, &volume.name) {
+            let message = "the volume is being moved or restored";
+            return Err(VolumeError::Missing(message.into()));
+        }
+        Ok(())
+    }
+
     async fn set_up_persistent(
         &self,
         context: &VolumeContext<'_>,
@@ -206,6 +224,9 @@ impl Volumes {
                     local.path.display(),
                     own.display()
                 )));
+            }
+            if provisioned.is_some() {
+                self.check_volume_is_here(context.pod, &volume.metadata)?;
             }
             let claim = &bound.claim.metadata;
             let source = LocalVolume {

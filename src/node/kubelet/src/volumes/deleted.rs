@@ -14,7 +14,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy};
-use kontiki_api::local_volumes::{VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
+use kontiki_api::local_volumes::{REPLACED_SUFFIX, VOLUME_NAME_PREFIX, is_volume_or_snapshot_name};
 use kontiki_api::{ObjectMeta, OpenEnum, view};
 use kontiki_base::error_chain;
 use kontiki_reconcile::volumes::PersistentVolumeClaim;
@@ -106,6 +106,29 @@ pub(super) fn retain(
     let claim = existence_marker::claim(&kept);
     tracing::info!(directory = %kept.display(), claim, "keeping a deleted volume or snapshot for a day");
     Ok(())
+}
+
+/// Renames a directory, if it exists, of which another copy has become the volume. It is never
+/// recovered by itself.
+pub(super) fn retain_replaced(
+    limits: &SizeLimits,
+    dir: &Path,
+    volume: &str,
+) -> Result<(), VolumeError> {
+    if !dir.is_dir() {
+        return existence_marker::remove(dir);
+    }
+    let (root, name) = (
+        dir.parent().unwrap_or(dir),
+        format!("{volume}{REPLACED_SUFFIX}"),
+    );
+    let mut paths = (Timestamp::now().as_second()..).map(|at| path_of(root, PREFIX, at, &name));
+    let kept = paths
+        .find(|path| !path.exists())
+        .expect("the range has no end");
+    limits.rename_durably(dir, &kept)?;
+    tracing::info!(directory = %kept.display(), "keeping a replaced copy of a volume for a day");
+    existence_marker::rename(dir, &kept)
 }
 
 /// Undoes the last [`retain`] of a directory. Returns whether it was still there.

@@ -7,6 +7,8 @@
 //! freezer, so that the copy is crash-consistent.
 
 mod directories;
+mod hooks;
+mod job_host;
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -16,8 +18,8 @@ use async_trait::async_trait;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORIES_ANNOTATION, DISCARD_REQUESTS,
-    DISCARD_RESULTS, VOLUMES_ROOT_ANNOTATION, encode_by_directory_name, parse_by_directory_name,
-    parse_directory_names,
+    DISCARD_RESULTS, HAS_BACKUPS_ANNOTATION, STANDBYS_ANNOTATION, VOLUMES_ROOT_ANNOTATION,
+    encode_by_directory_name, parse_by_directory_name, parse_directory_names,
 };
 use kontiki_api::model;
 use kontiki_base::{Tasks, error_chain};
@@ -29,6 +31,7 @@ use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{
     Action, CallError, Client, Informer, ListParams, PatchKind, Reconciler, WorkQueue, run,
 };
+use kontiki_volumejobs::{Layout, VolumeJobs};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -36,6 +39,7 @@ use tokio::time::Instant;
 use crate::blocking;
 use crate::config::KubeletConfig;
 use crate::pod::view::{Pod, resources};
+use crate::runtime::cri::Runtime;
 use crate::volumes::{Volumes, existence_marker};
 use directories::{CopyError, Directories};
 
@@ -57,27 +61,55 @@ struct LocalVolumeRequests {
     recorded: Mutex<HashSet<String>>,
 }
 
-/// Starts watching the node's annotations.
+/// Starts watching the node's annotations. Returns the jobs that the leader requests directly.
 pub(crate) fn start(
     config: &KubeletConfig,
     volumes: &Volumes,
-    cgroups: Arc<dyn Cgroups>,
+    (cgroups, runtime): (Arc<dyn Cgroups>, &Runtime),
     informers: &SharedInformerFactory,
     tasks: &Tasks,
-) {
-    let directories = Directories {
+) -> Arc<VolumeJobs> {
+    let directories = Arc::new(Directories {
         root: config.local_volumes_dir(),
         limits: volumes.size_limits(),
         cgroups,
         copy_tree: Box::new(reflink_tree),
-    };
+        freezing: Mutex::default(),
+    });
     let changed = volumes.directories_changed.clone();
+    let host = job_host::JobHost {
+        directories: directories.clone(),
+        pods_dir: volumes.pods_dir.clone(),
+        node_name: config.node_name.clone(),
+        cgroup_root: config.settings.cgroup_prefix().to_owned(),
+        client: volumes.client.clone(),
+        runtime: runtime.clone(),
+        changed: changed.clone(),
+    };
     watch_requests(config, directories, changed, informers, tasks);
+    VolumeJobs::new(Layout(config.local_volumes_dir()), Arc::new(host), tasks)
+}
+
+/// The node's pods that use a claim. They are listed from the API server, because a kubelet that
+/// has just started does not know them yet.
+async fn pods_using_claim(
+    client: &Client,
+    node: &str,
+    (namespace, claim): &(String, String),
+) -> Result<Vec<Pod>, CallError> {
+    let selection = ListParams {
+        namespace: namespace.clone(),
+        field_selector: format!("spec.nodeName={node}"),
+        ..ListParams::default()
+    };
+    let mut pods: Vec<Pod> = client.list(known::pods(), selection).await?;
+    pods.retain(|pod| crate::volumes::uses_claim(pod, claim));
+    Ok(pods)
 }
 
 fn watch_requests(
     config: &KubeletConfig,
-    directories: Directories,
+    directories: Arc<Directories>,
     changed: Arc<Notify>,
     informers: &SharedInformerFactory,
     tasks: &Tasks,
@@ -98,7 +130,7 @@ fn watch_requests(
     });
 
     let requests = LocalVolumeRequests {
-        directories: Arc::new(directories),
+        directories,
         cgroup_root: config.settings.cgroup_prefix().to_owned(),
         node,
         client,
@@ -153,7 +185,21 @@ impl Reconciler<String> for LocalVolumeRequests {
         if !removed.is_empty() {
             names = list().await;
         }
+        let list_copies = |directories: &Directories, _: &str| {
+            let layout = Layout(directories.root.clone());
+            let standbys = Vec::from_iter(layout.second_copies()).join(",");
+            (standbys, layout.repositories().next().is_some())
+        };
+        let (standbys, has_backups) = self.run_blocking("", list_copies).await;
         let result_annotations = BTreeMap::from([
+            (
+                STANDBYS_ANNOTATION,
+                Some(standbys).filter(|s| !s.is_empty()),
+            ),
+            (
+                HAS_BACKUPS_ANNOTATION,
+                has_backups.then(|| "true".to_owned()),
+            ),
             (DIRECTORIES_ANNOTATION, Some(names.join(","))),
             (
                 VOLUMES_ROOT_ANNOTATION,
@@ -265,38 +311,22 @@ impl LocalVolumeRequests {
         let copy = move |d: &Directories, name: &str| d.copy(name, &request, &users);
         let frozen = self.run_blocking(target, copy).await?;
         let users = self.cgroups_using_claim(node, claim.as_ref()).await?;
-        if self
-            .directories
-            .unfrozen_cgroups(&users)
-            .iter()
-            .any(|g| !frozen.contains(g))
-        {
-            return Err(CopyError::PodStarted);
-        }
+        self.directories.check_no_new_pod(&frozen, &users)?;
         let finish = move |d: &Directories, name: &str| d.finish_copy(name, &source);
         self.run_blocking(target, finish).await
     }
 
-    /// Returns the cgroups of the node's pods that use a claim. The pods are listed from the API
-    /// server, because a kubelet that has just started does not know them yet.
     async fn cgroups_using_claim(
         &self,
         node: &str,
         claim: Option<&(String, String)>,
     ) -> Result<Vec<String>, CallError> {
-        let Some((namespace, claim)) = claim else {
+        let Some(claim) = claim else {
             return Ok(Vec::new());
         };
-        let selection = ListParams {
-            namespace: namespace.clone(),
-            field_selector: format!("spec.nodeName={node}"),
-            ..ListParams::default()
-        };
-        let pods: Vec<Pod> = self.client.list(known::pods(), selection).await?;
-        let users = pods
-            .iter()
-            .filter(|pod| crate::volumes::uses_claim(pod, claim));
+        let users = pods_using_claim(&self.client, node, claim).await?;
         Ok(users
+            .iter()
             .map(|pod| resources::pod_cgroup(&self.cgroup_root, pod))
             .collect())
     }

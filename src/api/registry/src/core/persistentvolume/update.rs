@@ -27,8 +27,9 @@ const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
     ),
 ];
 
-/// Refuses changes of the immutable parts of the spec.
-pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>) {
+/// Refuses changes of the immutable parts of the spec. A local volume that `is_moving` changes
+/// its node affinity.
+pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>, is_moving: bool) {
     if source_of(spec, old) != source_of(old, old) {
         let why = "spec.persistentvolumesource is immutable after creation";
         errors.push(Error::forbidden(
@@ -40,7 +41,9 @@ pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>) {
     let top = spec.reported_as(Field::<Json>::unset());
     errors.check_immutable(top.volume_mode(), old.volume_mode());
     // Upstream's feature gate `MutablePVNodeAffinity` is alpha, and off by default.
-    if old.node_affinity().is_set() && !is_same_affinity(spec.node_affinity(), old.node_affinity())
+    if old.node_affinity().is_set()
+        && !is_moving
+        && !is_same_affinity(spec.node_affinity(), old.node_affinity())
     {
         let why = "field is immutable, except for updating from beta label to GA";
         errors.invalid(top.node_affinity(), why);

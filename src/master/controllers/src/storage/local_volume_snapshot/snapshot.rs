@@ -12,7 +12,6 @@ use kontiki_api::{Quantity, model};
 use kontiki_json::Value;
 
 use super::{FINALIZER, IS_DEFAULT_CLASS, NAME, has_finalizer};
-use crate::storage::local_volume_requests::local_volume_node;
 use crate::views::{
     PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
@@ -60,7 +59,13 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     let is_local = match (input.content, class) {
         (Some(content), _) => content.is_local(),
         (None, Some(class)) => class.driver == PROVISIONER,
-        (None, None) => has_finalizer(m) || input.volume.and_then(local_volume_node).is_some(),
+        (None, None) => {
+            has_finalizer(m)
+                || input
+                    .volume
+                    .and_then(PersistentVolume::provisioned_node)
+                    .is_some()
+        }
     };
     if !is_local {
         let status = &snapshot.status;
@@ -149,7 +154,7 @@ fn plan_content<'a>(
         claim.status.phase == PersistentVolumeClaimPhase::Bound && v.is_reserved_for(claim)
     });
     let volume = volume.ok_or_else(|| format!("the claim {name} is not bound yet"))?;
-    let node = local_volume_node(volume).ok_or_else(|| {
+    let node = volume.provisioned_node().ok_or_else(|| {
         format!("the volume of the claim {name} was not provisioned by {PROVISIONER}")
     })?;
     if !has_finalizer(&claim.metadata) {

@@ -1,16 +1,15 @@
 //! Creates PersistentVolumes on the disk of a node, for claims whose StorageClass names
 //! [`local_volumes::PROVISIONER`].
 
-use kontiki_api::core_v1::{PersistentVolumeMode, PersistentVolumeReclaimPolicy};
-use kontiki_api::local_volumes::{self, NODE_ANNOTATION, STATE_ANNOTATION, VolumeState};
+use kontiki_api::core_v1::PersistentVolumeMode;
+use kontiki_api::local_volumes;
 use kontiki_api::model;
-use kontiki_api::well_known::HOSTNAME_LABEL;
 use kontiki_model::metadata_mut;
 use kontiki_reconcile::volumes::SELECTED_NODE;
-use kontiki_reconcile::volumes::is_for_many_nodes;
+use kontiki_reconcile::volumes::{is_for_many_nodes, new_local_volume};
 use kontiki_reconcile::{CallError, EventType};
 
-use super::{PROVISIONED_BY, VolumeBinder};
+use super::VolumeBinder;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
 /// Why no local volume can satisfy a claim.
@@ -82,15 +81,14 @@ impl VolumeBinder {
             ));
             return Ok(());
         };
-        let node_object = self.nodes.get("", node);
-        let directory = node_object.as_ref().and_then(|n| {
-            let directory = n
-                .metadata
-                .annotations
-                .get(local_volumes::VOLUMES_ROOT_ANNOTATION)?;
-            Some((directory, n.metadata.labels.get(HOSTNAME_LABEL)?))
-        });
-        let Some((directory, hostname)) = directory else {
+        let name = format!(
+            "{}{}",
+            local_volumes::VOLUME_NAME_PREFIX,
+            claim.metadata.uid
+        );
+        let volume = self.nodes.get("", node);
+        let volume = volume.and_then(|node| new_local_volume(&name, claim, class, &node.metadata));
+        let Some(mut volume) = volume else {
             report_failure(&format!(
                 "the node {node} has no directory for local volumes"
             ));
@@ -100,35 +98,6 @@ impl VolumeBinder {
             });
             return self.claims.patch(claim, patch).await;
         };
-        let m = &claim.metadata;
-        let name = format!("{}{}", local_volumes::VOLUME_NAME_PREFIX, m.uid);
-        let mut volume = model!(core_v1::PersistentVolume, {
-            "apiVersion": "v1", "kind": "PersistentVolume",
-            "metadata": {
-                "name": name,
-                "annotations": {
-                    PROVISIONED_BY: local_volumes::PROVISIONER, NODE_ANNOTATION: node,
-                    STATE_ANNOTATION: VolumeState::Unused.as_str(),
-                },
-                "finalizers": [local_volumes::FINALIZER],
-            },
-            "spec": {
-                "capacity": {"storage": spec.resources.requests.get("storage")},
-                "accessModes": spec.access_modes, "volumeMode": "Filesystem",
-                "storageClassName": class.metadata.name,
-                "persistentVolumeReclaimPolicy":
-                    class.reclaim_policy.or(PersistentVolumeReclaimPolicy::Delete),
-                "local": {"path": format!("{directory}/{name}")},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
-                    {"key": HOSTNAME_LABEL, "operator": "In", "values": [hostname]},
-                ]}]}},
-                "claimRef": {
-                    "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": m.namespace,
-                    "name": m.name, "uid": m.uid,
-                },
-                "mountOptions"?: Some(&class.mount_options).filter(|o| !o.is_empty()),
-            },
-        });
         if let Some(source) = source {
             metadata_mut(&mut volume)
                 .annotations()

@@ -7,7 +7,6 @@ use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use kontiki_reconcile::{CallError, EventType};
 
 use super::VolumeBinder;
-use crate::storage::local_volume_requests::local_volume_node;
 use crate::views::{
     PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent,
     node_and_directory_of_local_handle,
@@ -85,7 +84,8 @@ impl VolumeBinder {
         let volume = volume
             .filter(|v| v.is_reserved_for(&claim))
             .ok_or("is not bound")?;
-        let node = local_volume_node(&volume)
+        let node = volume
+            .provisioned_node()
             .ok_or_else(|| format!("was not provisioned by {PROVISIONER}"))?;
         Ok(LocalSource {
             node: node.to_owned(),

@@ -5,7 +5,9 @@ use kontiki_api::core_v1::{PersistentVolumePhase, PersistentVolumeReclaimPolicy}
 use kontiki_api::{local_volumes, model};
 use kontiki_reconcile::CallError;
 
-use super::{PROVISIONED_BY, VolumeBinder};
+use kontiki_reconcile::volumes::PROVISIONED_BY;
+
+use super::VolumeBinder;
 use crate::views::PersistentVolume;
 
 #[derive(Debug, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use kontiki_api::local_volumes::{
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
+use kontiki_volumejobs::{JobError, Layout};
 
 use crate::volumes::size_limits::SizeLimits;
 use crate::volumes::{
@@ -60,6 +61,8 @@ pub(super) enum CopyError {
     Reflink(#[source] ReflinkError),
     #[error(transparent)]
     File(#[from] VolumeError),
+    #[error(transparent)]
+    Copies(#[from] JobError),
 }
 
 /// The directories below one root. All calls block.
@@ -68,6 +71,8 @@ pub(super) struct Directories {
     pub(super) limits: Arc<SizeLimits>,
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) copy_tree: CopyTree,
+    /// There is one list of frozen cgroups.
+    pub(super) freezing: parking_lot::Mutex<()>,
 }
 
 impl Directories {
@@ -91,6 +96,7 @@ impl Directories {
         if dir.is_dir() {
             deleted::retain(&self.limits, &self.root, name, jiff::Timestamp::now())?;
         }
+        Layout(self.root.clone()).forget(name)?;
         Ok(existence_marker::remove(&dir)?)
     }
 
@@ -113,24 +119,54 @@ impl Directories {
         if name.starts_with(VOLUME_NAME_PREFIX) {
             self.limits.assign_project(&unfinished)?;
         }
-        let running = self.unfrozen_cgroups(cgroups);
-        let copied = if running.is_empty() {
-            (self.copy_tree)(&source, &unfinished, None)
-        } else {
-            // Cloning a file writes its dirty pages. Most of them can be written while the pods
-            // still run.
+        // Cloning a file writes its dirty pages. Most of them can be written while the pods still
+        // run.
+        if !self.unfrozen_cgroups(cgroups).is_empty() {
             self.sync()?;
-            let deadline = Instant::now() + FREEZE_TIME_MAX;
-            let frozen = self.freeze(&running, deadline);
-            let copied = frozen.map(|()| (self.copy_tree)(&source, &unfinished, Some(deadline)));
-            self.thaw_pods();
-            copied?
-        };
+        }
+        let copy = |deadline| (self.copy_tree)(&source, &unfinished, deadline);
+        let (running, copied) = self.while_frozen(cgroups, copy)?;
         match copied {
             Ok(()) => Ok(running),
             Err(ReflinkError::DeadlineExceeded) => Err(CopyError::TooSlow),
             Err(e) => Err(CopyError::Reflink(e)),
         }
+    }
+
+    /// Runs `work` while the existing cgroups in the list are frozen, with a deadline if there are
+    /// any. Returns them, and its result.
+    pub(super) fn while_frozen<T>(
+        &self,
+        cgroups: &[String],
+        work: impl FnOnce(Option<Instant>) -> T,
+    ) -> Result<(Vec<String>, T), CopyError> {
+        let turn = self.freezing.lock();
+        let running = self.unfrozen_cgroups(cgroups);
+        if running.is_empty() {
+            drop(turn);
+            return Ok((running, work(None)));
+        }
+        /// Also thaws after a panic.
+        struct Thaw<'a>(&'a Directories);
+        impl Drop for Thaw<'_> {
+            fn drop(&mut self) {
+                self.0.thaw_pods();
+            }
+        }
+        let (_thaw, deadline) = (Thaw(self), Instant::now() + FREEZE_TIME_MAX);
+        self.freeze(&running, deadline)?;
+        Ok((running, work(Some(deadline))))
+    }
+
+    /// Checks that each of the cgroups that run now was frozen.
+    pub(super) fn check_no_new_pod(
+        &self,
+        frozen: &[String],
+        cgroups: &[String],
+    ) -> Result<(), CopyError> {
+        let is_new = |g: &&String| !frozen.contains(g);
+        let others = Vec::from_iter(cgroups.iter().filter(is_new).cloned());
+        (self.unfrozen_cgroups(&others).is_empty()).ok_or(CopyError::PodStarted)
     }
 
     /// Syncs a copy to disk, and renames it to its final name.
@@ -168,7 +204,7 @@ impl Directories {
     }
 
     /// The cgroups in which processes can run.
-    pub(super) fn unfrozen_cgroups(&self, cgroups: &[String]) -> Vec<String> {
+    fn unfrozen_cgroups(&self, cgroups: &[String]) -> Vec<String> {
         let running = cgroups
             .iter()
             .filter(|g| self.cgroups.exists_and_is_not_frozen(g));

@@ -70,10 +70,11 @@ impl TestNode {
             limits: Arc::new(SizeLimits::new(Arc::new(FakeProjectQuotas::default()))),
             cgroups: self.cgroups.clone(),
             copy_tree,
+            freezing: Mutex::default(),
         };
         watch_requests(
             &self.config,
-            directories,
+            Arc::new(directories),
             Arc::default(),
             &self.api.informers(&self.tasks),
             &self.tasks,

@@ -203,16 +203,12 @@ impl LocalVolumes {
 
     /// Records which volumes in `root` have files when their last pod releases them.
     pub(in crate::volumes) async fn record_release(&self, root: &Path, pods_dir: &Path, uid: &str) {
-        let mounts_of = |pod: &Path| pod.join("volumes").join(Self::DIR_NAME);
-        for name in dir_entry_names(&mounts_of(&pods_dir.join(uid))) {
+        for name in dir_entry_names(&mounts_of(pods_dir, uid)) {
             let dir = root.join(&name);
             let _locked = self.locks.lock(&dir).await;
             let (pods_dir, uid) = (pods_dir.to_owned(), uid.to_owned());
             blocking::run(move || {
-                let mut others = dir_entry_names(&pods_dir)
-                    .into_iter()
-                    .filter(|other| *other != uid);
-                if !others.any(|other| mounts_of(&pods_dir.join(other)).join(&name).exists()) {
+                if !is_mounted_by_any_pod(&pods_dir, &name, Some(&uid)) {
                     existence_marker::record_release(&dir);
                 }
             })
@@ -260,6 +256,28 @@ impl LocalVolumes {
         let (limits, dir) = (self.size_limits.clone(), source.path.clone());
         blocking::run(move || limits.set_limit(&dir, size_bytes)).await
     }
+}
+
+fn mounts_of(pods_dir: &Path, uid: &str) -> PathBuf {
+    pods_dir
+        .join(uid)
+        .join("volumes")
+        .join(LocalVolumes::DIR_NAME)
+}
+
+/// Whether a pod, other than the one with the uid `except`, has a local volume.
+pub(in crate::volumes) fn is_mounted_by_any_pod(
+    pods_dir: &Path,
+    volume: &str,
+    except: Option<&str>,
+) -> bool {
+    let mut pods = dir_entry_names(pods_dir).into_iter();
+    pods.any(|uid| Some(&*uid) != except && has_mounted(pods_dir, &uid, volume))
+}
+
+/// Whether the pod with this uid has a local volume.
+pub(in crate::volumes) fn has_mounted(pods_dir: &Path, uid: &str, volume: &str) -> bool {
+    mounts_of(pods_dir, uid).join(volume).exists()
 }
 
 /// Creates a volume's directory. It gets its final name only after its quota project is assigned.

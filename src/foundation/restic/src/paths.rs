@@ -1,0 +1,165 @@
+//! Reaches the files below a directory without following symbolic links.
+
+use std::ffi::OsStr;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use rustix::fs::{self, Mode, OFlags};
+use rustix::io::Errno;
+
+use crate::error::{Error, Result};
+use crate::tree::Xattrs;
+
+/// The kernel's limit of the value of an extended attribute, and of the list of names.
+const XATTR_BYTES_MAX: usize = 64 << 10;
+/// XFS also shows root each ACL under a name with this prefix, which other file systems do not
+/// understand.
+const XFS_ACL_PREFIX: &str = "trusted.SGI_ACL_";
+
+pub(crate) fn open_dir(
+    parent: impl AsFd,
+    name: impl rustix::path::Arg,
+) -> rustix::io::Result<OwnedFd> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fs::openat(parent, name, flags, Mode::empty())
+}
+
+pub(crate) fn open_root(path: &Path) -> Result<OwnedFd> {
+    open_dir(fs::CWD, path).map_err(|e| Error::file("open", path, e))
+}
+
+/// The path of an entry, for the calls that have no form with a directory.
+pub(crate) fn proc_path(directory: BorrowedFd<'_>, name: &[u8]) -> PathBuf {
+    Path::new(&format!("/proc/self/fd/{}", directory.as_raw_fd())).join(OsStr::from_bytes(name))
+}
+
+/// Checks that `bytes` more leave `free_percent` of a directory's disk free.
+///
+/// # Errors
+/// They do not, or the directory cannot be read.
+pub fn ensure_room(directory: &Path, bytes: u64, free_percent: u64) -> Result<()> {
+    let disk = fs::statvfs(directory).map_err(|e| Error::file("measure", directory, e))?;
+    let kept = disk.f_blocks / 100 * free_percent;
+    let room_bytes = disk.f_bavail.saturating_sub(kept) * disk.f_frsize;
+    match bytes <= room_bytes {
+        true => Ok(()),
+        false => Err(Error::DiskFull {
+            room_bytes,
+            needed_bytes: bytes,
+        }),
+    }
+}
+
+/// The directories below a root, by number. The root has the number 0.
+#[derive(Debug, Default)]
+pub(crate) struct Places(Vec<(usize, Box<[u8]>)>);
+
+impl Places {
+    /// Returns the number of the new directory.
+    pub(crate) fn add(&mut self, parent: usize, name: &[u8]) -> usize {
+        self.0.push((parent, name.into()));
+        self.0.len()
+    }
+
+    fn names(&self, mut place: usize) -> Vec<&[u8]> {
+        let mut names = Vec::new();
+        while let Some((parent, name)) = place.checked_sub(1).map(|index| &self.0[index]) {
+            names.push(&**name);
+            place = *parent;
+        }
+        names.reverse();
+        names
+    }
+
+    /// The path of an entry, for messages.
+    pub(crate) fn path(&self, place: usize, name: &[u8]) -> PathBuf {
+        let names = self.names(place).into_iter().chain([name]);
+        names.map(OsStr::from_bytes).collect()
+    }
+
+    pub(crate) fn open(&self, root: &OwnedFd, place: usize) -> rustix::io::Result<OwnedFd> {
+        let mut names = self.names(place).into_iter();
+        names.try_fold(open_dir(root, ".")?, open_dir)
+    }
+}
+
+/// Keeps the last directory open, as most entries follow one of the same directory.
+pub(crate) struct PlaceOpener<'a> {
+    root: &'a OwnedFd,
+    places: &'a Places,
+    last: Option<(usize, OwnedFd)>,
+}
+
+impl<'a> PlaceOpener<'a> {
+    pub(crate) fn new(root: &'a OwnedFd, places: &'a Places) -> PlaceOpener<'a> {
+        PlaceOpener {
+            root,
+            places,
+            last: None,
+        }
+    }
+
+    pub(crate) fn open(&mut self, place: usize) -> rustix::io::Result<BorrowedFd<'_>> {
+        let kept = self.last.take().filter(|(last, _)| *last == place);
+        let opened = match kept {
+            Some(kept) => kept,
+            None => (place, self.places.open(self.root, place)?),
+        };
+        Ok(self.last.insert(opened).1.as_fd())
+    }
+}
+
+/// What has extended attributes.
+#[derive(Clone, Copy)]
+pub(crate) enum XattrOwner<'a> {
+    Open(BorrowedFd<'a>),
+    /// A symbolic link or a special file, which cannot be opened.
+    Path(&'a Path),
+}
+
+impl XattrOwner<'_> {
+    /// A name that is not UTF-8 gives `EILSEQ`, as restic's format cannot hold it.
+    pub(crate) fn read(self) -> rustix::io::Result<Xattrs> {
+        let list = |names: &mut [u8]| match self {
+            XattrOwner::Open(file) => fs::flistxattr(file, names),
+            XattrOwner::Path(path) => fs::llistxattr(path, names),
+        };
+        if matches!(list(&mut []), Ok(0) | Err(Errno::NOTSUP)) {
+            return Ok(Xattrs::default());
+        }
+        let (mut names, mut value) = (vec![0; XATTR_BYTES_MAX], vec![0; XATTR_BYTES_MAX]);
+        let length = list(&mut names)?;
+        let names = str::from_utf8(&names[..length]).map_err(|_| Errno::ILSEQ)?;
+        let mut all = Vec::new();
+        for name in names.split_terminator('\0') {
+            let read = match self {
+                _ if name.starts_with(XFS_ACL_PREFIX) => continue,
+                XattrOwner::Open(file) => fs::fgetxattr(file, name, &mut value[..]),
+                XattrOwner::Path(path) => fs::lgetxattr(path, name, &mut value[..]),
+            };
+            match read {
+                Err(Errno::NODATA) => {}
+                read => all.push((name.to_owned(), value[..read?].to_vec())),
+            }
+        }
+        all.sort();
+        Ok(all.into())
+    }
+
+    /// `None` removes the attribute.
+    pub(crate) fn set(self, name: &str, value: Option<&[u8]>) -> rustix::io::Result<()> {
+        let flags = fs::XattrFlags::empty();
+        match (self, value) {
+            (XattrOwner::Open(file), Some(value)) => fs::fsetxattr(file, name, value, flags),
+            (XattrOwner::Path(path), Some(value)) => fs::lsetxattr(path, name, value, flags),
+            (XattrOwner::Open(file), None) => fs::fremovexattr(file, name),
+            (XattrOwner::Path(path), None) => fs::lremovexattr(path, name),
+        }
+    }
+}
+
+/// Whether the policy of each host decides on an attribute, so that a copy may have another value.
+pub(crate) fn is_of_host(xattr: &str) -> bool {
+    xattr.starts_with("security.") && xattr != "security.capability"
+}

@@ -1,0 +1,293 @@
+//! Gives a volume another directory, on the same node or on another.
+//!
+//! The volume is held, so that no pod gets it anew, and its pods end. One write then names its new
+//! node and the copy that has arrived there. Only after that does the node rename the copy, and the
+//! hold end. A new leader continues after that write, and undoes what is before it.
+
+use std::time::Duration;
+
+use kontiki_api::catalogue::known;
+use kontiki_api::{Reason, model};
+use kontiki_cluster::volume_copies::Arrival;
+use kontiki_reconcile::pod::Pod;
+use kontiki_reconcile::{CallError, DeleteOptions, ListParams};
+use kontiki_restic::Id;
+use kontiki_volumejobs::protocol::Job;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::{Cluster, Member, VolumeRecord};
+use crate::error::{CopyError, Result};
+use crate::planner::NodeState;
+use crate::progress::Reporter;
+use crate::standby;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How long a node may take to list a new directory.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+/// The value of the hold while a standby takes over.
+const TAKEOVER: &str = "takeover";
+
+/// How the pods of a volume are ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// As far as their disruption budgets allow.
+    Evict,
+    /// With their grace periods.
+    Delete,
+    /// At once, as their node does not answer.
+    Force,
+}
+
+/// A verified copy that is to become a volume.
+pub(crate) struct NewDirectory<'a> {
+    pub(crate) node: &'a str,
+    pub(crate) tree: Id,
+    pub(crate) is_restored: bool,
+    /// The value of the hold.
+    pub(crate) operation: &'a str,
+}
+
+fn changed() -> CopyError {
+    CopyError::Waiting("the volume was changed meanwhile".into())
+}
+
+impl Cluster {
+    pub(crate) async fn hold(&self, member: &Member, operation: &str) -> Result<()> {
+        let hold = |record: &mut VolumeRecord| {
+            record.hold = Some(operation.to_owned());
+            (record.node == member.node() && record.copies.arrival.is_none()).ok_or_else(changed)
+        };
+        self.update(member.name(), hold).await
+    }
+
+    pub(crate) async fn release(&self, volume: &str) -> Result<()> {
+        let release = |record: &mut VolumeRecord| {
+            (record.hold, record.copies.arrival) = (None, None);
+            Ok(())
+        };
+        self.update(volume, release).await
+    }
+
+    pub(crate) async fn end_pod(&self, pod: &Pod, ending: Ending, is_trial: bool) -> Result<()> {
+        let (metadata, pods) = (&pod.metadata, known::pods());
+        let key = (&*metadata.namespace, &*metadata.name);
+        let ended = if ending == Ending::Evict {
+            let eviction = model!(policy_v1::Eviction, {
+                "apiVersion": "policy/v1", "kind": "Eviction",
+                "metadata": {"name": metadata.name, "namespace": metadata.namespace},
+                "deleteOptions": {
+                    "preconditions": {"uid": metadata.uid}, "dryRun"?: is_trial.then_some(["All"]),
+                },
+            });
+            let evicted = self
+                .client
+                .create_subresource(pods, key, "eviction", &eviction);
+            evicted.await.map(drop)
+        } else if is_trial {
+            Ok(())
+        } else {
+            let options = DeleteOptions {
+                grace_period_seconds: (ending == Ending::Force).then_some(0),
+                ..DeleteOptions::for_uid(&metadata.uid)
+            };
+            self.client.delete(pods, key.0, key.1, &options).await
+        };
+        match ended {
+            Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
+            Err(CallError::Refused(e)) if e.reason() == Reason::TooManyRequests => {
+                Err(CopyError::Waiting(format!(
+                    "a PodDisruptionBudget does not allow the eviction of {} now; force overrides it",
+                    metadata.name
+                )))
+            }
+            ended => Ok(ended?),
+        }
+    }
+
+    /// Ends the pods that have a node and use held volumes, and waits until they are gone.
+    pub(crate) async fn end_pods(&self, members: &[Member], ending: Ending) -> Result<()> {
+        let node = members[0].node();
+        let params = ListParams {
+            namespace: members[0].claim.metadata.namespace.clone(),
+            field_selector: format!("spec.nodeName={node}"),
+            ..ListParams::default()
+        };
+        loop {
+            let mut pods: Vec<Pod> = self.client.list(known::pods(), params.clone()).await?;
+            // The controller of a pod that has just ended replaces it only once it is gone.
+            pods.retain(|pod| !pod.is_terminated() || pod.metadata.is_deleting());
+            pods.retain(|pod| members.iter().any(|m| pod.uses_pvc(&m.claim.metadata)));
+            if pods.is_empty() {
+                return Ok(());
+            }
+            for pod in &pods {
+                if ending == Ending::Force || !pod.metadata.is_deleting() {
+                    self.end_pod(pod, ending, false).await?;
+                }
+            }
+            let runs = |pod: &Pod| {
+                let cached = self.pods.get(&pod.metadata.namespace, &pod.metadata.name);
+                cached.is_some_and(|c| c.metadata.uid == pod.metadata.uid && !c.is_terminated())
+            };
+            // A finalizer can keep the object of a pod that has ended.
+            if ending == Ending::Force || pods.iter().all(Pod::is_terminated) {
+                return Ok(());
+            }
+            loop {
+                sleep(POLL_INTERVAL).await;
+                if self.node_state(node) != NodeState::Up {
+                    return Err(CopyError::Waiting(format!("the node {node} is not ready")));
+                }
+                if !pods.iter().any(runs) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// The write after which a held volume has its new directory, whoever leads.
+    pub(crate) async fn switch(
+        &self,
+        member: &Member,
+        new: &NewDirectory<'_>,
+        can_fall_back: bool,
+    ) -> Result<()> {
+        let switch = |record: &mut VolumeRecord| {
+            if record.hold.as_deref() != Some(new.operation) || record.node != member.node() {
+                return Err(changed());
+            }
+            let old = std::mem::replace(&mut record.node, new.node.to_owned());
+            let (copies, old) = (&mut record.copies, Some(old).filter(|old| old != new.node));
+            copies.arrival = Some(Arrival {
+                tree: new.tree.to_string(),
+                is_restored: new.is_restored,
+                fallback: old.clone().filter(|_| can_fall_back),
+            });
+            copies.former_nodes.extend(old);
+            copies.former_nodes.remove(new.node);
+            copies.former_nodes.retain(|node| self.node(node).is_some());
+            (copies.standby, copies.standby_problem) = (None, None);
+            copies.last_operation = Some(new.operation.to_owned());
+            Ok(())
+        };
+        self.update(member.name(), switch).await
+    }
+
+    /// Has the node rename the copy that has arrived, and ends the hold.
+    pub(crate) async fn arrive(&self, volume: &str, reporter: &Reporter) -> Result<()> {
+        let member = self.member_of_volume(volume).ok_or_else(changed)?;
+        let Some(arrival) = member.copies().arrival else {
+            return Ok(());
+        };
+        let node = self.storage.node(member.node());
+        let job = Job::Install {
+            volume: volume.to_owned(),
+            claim: member.claim_name(),
+            tree: arrival.tree.parse().unwrap_or_default(),
+            is_restored: arrival.is_restored,
+        };
+        match node.run(job, reporter).await {
+            Err(error @ CopyError::Node { .. }) if arrival.fallback.is_some() => {
+                return self.fall_back(&member).await.and(Err(error));
+            }
+            // The copy may be gone with its disk. The claim then says what the node has.
+            Err(error @ CopyError::Node { .. }) if !node.inspect(volume).await?.is_mounted => {
+                let forget = |record: &mut VolumeRecord| {
+                    (record.hold, record.copies.arrival) = (None, None);
+                    record.copies.last_operation = None;
+                    Ok(())
+                };
+                return self.update(volume, forget).await.and(Err(error));
+            }
+            installed => installed?,
+        };
+        // Without the hold, a volume that its node does not list counts as lost.
+        let deadline = Instant::now() + LISTING_TIMEOUT;
+        while self.lists_directory(&node.name, volume) == Some(false) {
+            if Instant::now() > deadline {
+                return Err(CopyError::Waiting(format!(
+                    "{} does not list the volume",
+                    node.name
+                )));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let release = |record: &mut VolumeRecord| {
+            (record.hold, record.copies.arrival) = (None, None);
+            record.copies.cluster.clone_from(&self.storage.cluster);
+            (record.node == node.name).ok_or_else(changed)
+        };
+        self.update(volume, release).await
+    }
+
+    /// Returns a volume that no pod has had since its switch to its old node.
+    pub(crate) async fn fall_back(&self, member: &Member) -> Result<()> {
+        let fall_back = |record: &mut VolumeRecord| {
+            let arrival = record.copies.arrival.take();
+            let old = arrival.and_then(|a| a.fallback).ok_or_else(changed)?;
+            record.copies.former_nodes.remove(&old);
+            let failed = std::mem::replace(&mut record.node, old);
+            record.copies.former_nodes.insert(failed);
+            (record.hold, record.copies.last_operation) = (None, None);
+            Ok(())
+        };
+        self.update(member.name(), fall_back).await
+    }
+
+    /// Makes the standby the volume. `operation` is the uid of a VolumeRestore that asks for it.
+    pub(crate) async fn take_over(
+        &self,
+        member: &Member,
+        operation: Option<&str>,
+        reporter: &Reporter,
+    ) -> Result<()> {
+        let members = std::slice::from_ref(member);
+        let none = || CopyError::Refused("the volume has no complete standby".into());
+        let standby = member.copies().standby.filter(|s| s.time.is_some());
+        let target = self.storage.node(&standby.ok_or_else(none)?.node);
+        reporter.update(|status| status.node = Some(target.name.clone()));
+        let copy = standby::prepare(&target, members, reporter).await?[0];
+        let Some((tree, time)) = copy.and_then(|copy| Some((copy.tree, copy.time?))) else {
+            self.update_copies(members, |copies| copies.standby = None)
+                .await?;
+            return Err(none());
+        };
+        let (old, operation) = (member.node(), operation.unwrap_or(TAKEOVER));
+        let ending = match self.node_state(old) {
+            NodeState::Up => Ending::Delete,
+            _ => Ending::Force,
+        };
+        // The node may have returned, or found its disk.
+        let is_lost = match self.node_state(old) {
+            _ if operation != TAKEOVER => true,
+            NodeState::Up => {
+                !self
+                    .storage
+                    .node(old)
+                    .inspect(member.name())
+                    .await?
+                    .has_data
+            }
+            state => state == NodeState::Fenced,
+        };
+        if !is_lost {
+            return Err(changed());
+        }
+        self.hold(member, operation).await?;
+        self.end_pods(members, ending).await?;
+        let new = NewDirectory {
+            node: &target.name,
+            tree,
+            is_restored: false,
+            operation,
+        };
+        self.switch(member, &new, false).await?;
+        let message = format!(
+            "the standby on {} has replaced the volume on {old}. It has the data of {time}, {} s ago; later writes are lost. If {old} has them, it keeps them for a day after its return",
+            target.name,
+            self.now().duration_since(time).as_secs().max(0),
+        );
+        (self.events).warning(member.reference(), "StandbyTookOver", message);
+        self.arrive(member.name(), reporter).await
+    }
+}

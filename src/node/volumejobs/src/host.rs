@@ -1,0 +1,55 @@
+//! [`VolumeHost`]: what the jobs need of the kubelet.
+
+use std::path::Path;
+use std::time::Instant;
+
+use crate::error::JobError;
+use crate::protocol::ClaimName;
+
+/// What the PersistentVolume says of this node now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Standing {
+    /// It names another node, or does not exist.
+    Foreign,
+    /// It names this node, and no pod may mount it anew.
+    Held,
+    /// Pods of this node may use it.
+    Active,
+}
+
+/// When the commands that pods name are run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HookPhase {
+    /// Before the moment of a backup.
+    Pre,
+    /// After it.
+    Post,
+}
+
+/// The pods and the directories of a node. All calls block.
+#[allow(clippy::missing_errors_doc, reason = "the API or the host fails")]
+pub trait VolumeHost: Send + Sync + 'static {
+    /// Reads the newest state of a volume.
+    fn standing(&self, volume: &str) -> Result<Standing, JobError>;
+    /// Whether the directory of a volume is there, and has not been emptied from outside.
+    fn has_data(&self, volume: &str) -> bool;
+    /// Whether a pod has a volume, also one that was deleted by force.
+    fn is_mounted(&self, volume: &str) -> bool;
+    /// Runs the hooks of the pods of these claims. Returns whether there were any.
+    fn run_hooks(&self, claims: &[ClaimName], phase: HookPhase) -> Result<bool, JobError>;
+    /// Runs `work` while the pods of these claims are frozen. It gets the time by which it has to
+    /// end.
+    fn while_frozen(
+        &self,
+        claims: &[ClaimName],
+        work: &mut dyn FnMut(Instant) -> Result<(), JobError>,
+    ) -> Result<(), JobError>;
+    /// Creates an empty directory that can become a volume.
+    fn create_directory(&self, path: &Path) -> Result<(), JobError>;
+    /// Keeps a directory, if it exists, as a deleted copy of a volume.
+    fn retire(&self, path: &Path, volume: &str) -> Result<(), JobError>;
+    /// Gives a directory the name of a volume, which no other has.
+    fn install(&self, path: &Path, volume: &str, claim: &ClaimName) -> Result<(), JobError>;
+    /// Reports that directories have appeared or gone.
+    fn directories_changed(&self);
+}
