@@ -72,10 +72,20 @@ groups:
     labels: {severity: warning}
     annotations: {summary: "The cluster has no recent snapshot that is proven: {{ $labels.reason }}."}
   - alert: KontikiNotBackedUp
-    expr: min by (reason) (kontiki_cluster_condition{type="BackedUp", reason=~"LocalOnly|RecoveryFileNotSaved|VolumesNotBackedUp"}) == 0
+    expr: min by (reason) (kontiki_cluster_condition{type="BackedUp", reason=~"LocalOnly|RecoveryFileNotSaved"}) == 0
     for: 15m
     labels: {severity: warning}
     annotations: {summary: "The loss of one machine could not be undone: {{ $labels.reason }}."}
+  - alert: KontikiVolumeNotBackedUp
+    expr: min by (claim) (kontiki_volume_backed_up) == 0
+    for: 15m
+    labels: {severity: warning}
+    annotations: {summary: "The volume of {{ $labels.claim }} has no recent backup outside of its node."}
+  - alert: KontikiStandbyLags
+    expr: time() - max by (claim) (kontiki_volume_standby_timestamp_seconds) > 2 * max by (claim) (kontiki_volume_standby_interval_seconds) + 120
+    for: 15m
+    labels: {severity: warning}
+    annotations: {summary: "The standby of {{ $labels.claim }} is missing or far behind."}
   - alert: KontikiVolumeLost
     expr: min(kontiki_cluster_condition{type="VolumesIntact"}) == 0
     for: 5m

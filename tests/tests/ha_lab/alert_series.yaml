@@ -33,6 +33,11 @@ KontikiBackupFails:
   'kontiki_cluster_condition{type="BackedUp",reason="Failing"}': '0x30'
 KontikiNotBackedUp:
   'kontiki_cluster_condition{type="BackedUp",reason="LocalOnly"}': '0x30'
+KontikiVolumeNotBackedUp:
+  'kontiki_volume_backed_up{claim="shop/db"}': '0x30'
+KontikiStandbyLags:
+  'kontiki_volume_standby_timestamp_seconds{claim="shop/db"}': '60x30'
+  'kontiki_volume_standby_interval_seconds{claim="shop/db"}': '60x30'
 KontikiVolumeLost:
   'kontiki_cluster_condition{type="VolumesIntact",reason="DataLost"}': '0x30'
 KontikiCertificateExpires:

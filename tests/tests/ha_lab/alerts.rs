@@ -138,7 +138,9 @@ fn a_healthy_lab_has_all_metrics_and_no_alert_and_a_dead_master_fires() -> Resul
         .chain(targets)
         .filter_map(|rule| rule["expr"].as_str().map(str::to_owned))
     {
-        for name in metric.find_iter(&expression) {
+        // This lab has no claims.
+        let names = metric.find_iter(&expression);
+        for name in names.filter(|name| !name.as_str().starts_with("kontiki_volume_")) {
             wait::until(name.as_str(), Duration::from_mins(1), || {
                 query(name.as_str())?.pop().context("there is no series")
             })?;

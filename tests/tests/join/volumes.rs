@@ -156,7 +156,7 @@ fn after_the_loss_of_a_disk_the_pod_waits_until_that_is_confirmed() -> Result<()
 }
 
 #[test]
-fn a_machine_with_a_volume_is_removed_only_with_the_name_of_its_claim() -> Result<()> {
+fn a_volume_that_cannot_move_holds_the_removal_until_its_claim_is_abandoned() -> Result<()> {
     let mut cluster = Cluster::start(&[])?;
     cluster.wait_for_object("get machine w1 -o yaml", "kontiki.dev/remove-machine")?;
     let annotate = |annotation: &str| {
@@ -164,16 +164,19 @@ fn a_machine_with_a_volume_is_removed_only_with_the_name_of_its_claim() -> Resul
             "annotate --overwrite machine w1 kontiki.dev/{annotation}"
         ))
     };
-    for annotation in ["remove=true", "abandon-volumes=true"] {
-        annotate(annotation)?;
-        let refusal = format!("{:?}", cluster.kubectl("delete machine w1 --wait=false"));
-        ensure!(
-            refusal.contains("abandon-volumes=default/data"),
-            "{refusal}"
-        );
-    }
+    wait_for(r#"kontiki_local_volumes{backup="pending"} 1"#, || {
+        cluster.kubectl("get --raw /metrics")
+    })?;
+    annotate("remove=true")?;
+    annotate("abandon-volumes=true")?;
+    cluster.kubectl("delete machine w1 --wait=false")?;
+    // There is no other node.
+    cluster.wait_for_object("get volumemoves -o jsonpath={..phase}", "Failed")?;
+    wait_for("abandon-volumes=default/data`", || {
+        cluster.kontiki("why machine/w1")
+    })?;
+    ensure!(cluster.kubectl("get node w1 -o jsonpath={.spec.unschedulable}")? == "true");
     annotate("abandon-volumes=default/data")?;
-    cluster.kubectl("delete machine w1")?;
     cluster.wait_for_object(LOSS, "NodeGone")?;
     wait_for("which is not in the cluster", || {
         cluster.kontiki("why pvc/data")
@@ -235,6 +238,9 @@ fn the_volume_of_an_administrator_holds_its_worker_and_is_lost_with_it() -> Resu
         .kubectl(&["apply", "-f", &file, "-f", &manifest])?;
     cluster.kubectl("wait --for=condition=Ready --timeout=40s pod/db")?;
     ensure!(cluster.kubectl(LOSS)?.is_empty());
+    cluster.kubectl("annotate machine w1 kontiki.dev/remove=true")?;
+    let refusal = format!("{:?}", cluster.kubectl("delete machine w1 --wait=false"));
+    ensure!(refusal.contains("has not provisioned"), "{refusal}");
     let refusal = cluster.worker.run_failing(&["leave", "--yes", "--force"])?;
     ensure!(refusal.contains("volumes of default/data."), "{refusal}");
     cluster

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use kontiki_api::object::{name, namespace, text};
 use kontiki_api::own_kinds::{GROUP, OwnKindWrite, WriteRefusal};
-use kontiki_api::{ObjectReader, conditions};
+use kontiki_api::{ObjectMeta, ObjectReader, conditions};
 use kontiki_config::{FieldErrors, Layers, schema};
 use kontiki_json::Value;
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim};
@@ -15,7 +15,7 @@ use serde::Deserialize;
 use crate::addon::{Addon, AddonChart};
 use crate::config::ClusterConfig;
 use crate::machine::Machine;
-use crate::volumes::{self, HeldVolumes};
+use crate::volumes::{self, HeldVolumes, HoldCause};
 use crate::{CLUSTER_NAME, REMOVE_ANNOTATION, is_older};
 use kontiki_config::{Settings, StoreSettings};
 
@@ -222,8 +222,8 @@ fn allows_removal(machine: &Value) -> bool {
     Machine::deserialize(machine).is_ok_and(|machine| machine.allows_removal())
 }
 
-/// The claims whose only copy is on a node.
-fn claims_only_on(node: &str, objects: &dyn ObjectReader) -> BTreeSet<String> {
+/// The claims whose only copy is on a node: those with provisioned volumes, and the others.
+fn claims_only_on(node: &str, objects: &dyn ObjectReader) -> [BTreeSet<String>; 2] {
     let mut volumes = Vec::new();
     objects.for_each("", "persistentvolumes", &mut |volume| {
         let volume = PersistentVolume::deserialize(volume).ok();
@@ -235,7 +235,36 @@ fn claims_only_on(node: &str, objects: &dyn ObjectReader) -> BTreeSet<String> {
         let claim = PersistentVolumeClaim::deserialize(&claim).ok()?;
         volumes::only_node(&claim, volume, |name| name == node).map(|_| claim.metadata.key())
     };
-    volumes.iter().filter_map(claim_of).collect()
+    let (provisioned, others): (Vec<_>, Vec<_>) =
+        volumes.iter().partition(|v| v.provisioned_node().is_some());
+    [provisioned, others].map(|volumes| volumes.into_iter().filter_map(claim_of).collect())
+}
+
+/// Refuses a removal that would leave volumes behind, and warns of one that waits for their moves.
+fn check_volumes(
+    machine: &ObjectMeta,
+    objects: &dyn ObjectReader,
+) -> Result<Vec<String>, WriteRefusal> {
+    let name = &machine.name;
+    let [mut provisioned, others] = claims_only_on(name, objects);
+    if let Some(held) = HeldVolumes::of(machine, others, HoldCause::NotProvisioned) {
+        return Err(refusal(held));
+    }
+    let node = objects.get("", "nodes", "", name);
+    if !node.is_some_and(|node| conditions::is_true(conditions::of(&node), "Ready")) {
+        let held = HeldVolumes::of(machine, provisioned, HoldCause::NodeNotReady);
+        return Ok(Vec::from_iter(
+            held.map(|held| format!("the removal waits: {held}")),
+        ));
+    }
+    let abandoned = volumes::abandoned_claims(machine);
+    provisioned.retain(|claim| !abandoned.contains(&**claim));
+    Ok(Vec::from_iter((!provisioned.is_empty()).then(|| {
+        format!(
+            "the volumes of {} move to other nodes first; `kontiki why machine/{name}` shows the progress",
+            crate::some_of(&provisioned, ", ")
+        )
+    })))
 }
 
 fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String>, WriteRefusal> {
@@ -255,8 +284,7 @@ fn check_removal(machine: &Value, write: &OwnKindWrite<'_>) -> Result<Vec<String
     let node = name(machine);
     if allows_removal(machine) {
         let metadata = Machine::deserialize(machine).map_err(refusal)?.metadata;
-        let held = HeldVolumes::of(&metadata, claims_only_on(node, write.objects));
-        return held.map_or(Ok(Vec::new()), |held| Err(refusal(held)));
+        return check_volumes(&metadata, write.objects);
     }
     if is_master(machine) || write.objects.get("", "nodes", "", node).is_some() {
         return Err(WriteRefusal(format!(

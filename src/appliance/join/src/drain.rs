@@ -1,5 +1,6 @@
 //! Drains a node as `kubectl drain` does, and has its Node object deleted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kontiki_api::catalogue::known;
@@ -137,6 +138,25 @@ pub async fn evict_pods(
     let mut pods = pods_of(client, node).await?;
     pods.retain(|p| {
         filter(p) == DrainFilter::Evict || is_leaving && filter(p) == DrainFilter::Unmanaged
+    });
+    evict_all(client, &pods).await?;
+    Ok(names(pods.iter()))
+}
+
+/// As [`evict_pods`], for the pods without a controller that use one of `claims`, each given as
+/// `NAMESPACE/NAME`.
+///
+/// # Errors
+/// The API server does not respond, or refuses a call.
+pub async fn evict_unmanaged_users(
+    client: &Client,
+    node: &str,
+    claims: &BTreeSet<String>,
+) -> Result<String, CallError> {
+    let mut pods = pods_of(client, node).await?;
+    pods.retain(|pod| {
+        let is_named = |name| claims.contains(&format!("{}/{name}", pod.metadata.namespace));
+        filter(pod) == DrainFilter::Unmanaged && pod.pvc_names().any(is_named)
     });
     evict_all(client, &pods).await?;
     Ok(names(pods.iter()))

@@ -2,12 +2,12 @@
 
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
-use kontiki_cluster::{BackupReport, some_of};
+use kontiki_cluster::BackupReport;
 
 use crate::machines::KnownMachine;
 use crate::operator::Operator;
 use crate::status;
-use crate::volumes::{BACKUP_ANNOTATION, VolumeFacts};
+use crate::volume_coverage::VolumeCoverage;
 
 const BACKED_UP: &str = "BackedUp";
 
@@ -34,7 +34,7 @@ impl BackupFacts {
 pub(crate) fn condition(
     machines: &[KnownMachine],
     facts: &BackupFacts,
-    volumes: &VolumeFacts,
+    volumes: &VolumeCoverage<'_>,
     now: Timestamp,
 ) -> Condition {
     let masters = machines.iter().filter(|m| m.member.is_some());
@@ -47,7 +47,23 @@ pub(crate) fn condition(
 fn judge(
     reports: &[(&str, &BackupReport)],
     facts: &BackupFacts,
-    volumes: &VolumeFacts,
+    volumes: &VolumeCoverage<'_>,
+    now: Timestamp,
+) -> (&'static str, String) {
+    let (reason, snapshots) = judge_snapshots(reports, facts, now);
+    match volumes.message() {
+        None => (reason, snapshots),
+        Some(message) if reason == BACKED_UP => {
+            let reason = volumes.reason().unwrap_or(BACKED_UP);
+            (reason, format!("{message}; {snapshots}"))
+        }
+        Some(message) => (reason, format!("{snapshots}; {message}")),
+    }
+}
+
+fn judge_snapshots(
+    reports: &[(&str, &BackupReport)],
+    facts: &BackupFacts,
     now: Timestamp,
 ) -> (&'static str, String) {
     for (name, backup) in reports {
@@ -82,13 +98,6 @@ fn judge(
                 "only the master has the key of the snapshots: keep the output of `kontiki snapshot recovery-file` elsewhere; {newest}"
             ),
         ),
-        _ if !volumes.without_backup.is_empty() => (
-            "VolumesNotBackedUp",
-            format!(
-                "one machine has the only copy of {}, and snapshots have no volume data: back it up yourself, and annotate the claim or its class with {BACKUP_ANNOTATION}=false; {newest}",
-                some_of(&volumes.without_backup, ", ")
-            ),
-        ),
         _ => (BACKED_UP, newest),
     }
 }
@@ -96,6 +105,7 @@ fn judge(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volume_coverage::{Coverage, Gap};
 
     #[test]
     fn a_cluster_is_backed_up_only_if_it_can_lose_any_one_machine() {
@@ -122,10 +132,8 @@ mod tests {
                 is_remote,
                 is_recovery_file_saved,
             };
-            let volumes = VolumeFacts {
-                without_backup: vec!["shop/data".to_owned(); claims],
-                ..VolumeFacts::default()
-            };
+            let volumes = (0..claims).map(|_| ("shop/data", Coverage::Missing(Gap::NoneYet)));
+            let volumes = VolumeCoverage(volumes.collect());
             assert_eq!(judge(&reports, &facts, &volumes, now).0, want, "{ages:?}");
         }
     }

@@ -33,6 +33,7 @@ mod simulation;
 mod staleness;
 mod status;
 mod upgrade;
+mod volume_coverage;
 mod volumes;
 
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 //! has no I/O, clock or randomness, so the simulation runs it as the controller does.
 
 mod changes;
+mod evacuation;
 mod machine;
 pub(crate) mod plan;
 mod summary;

@@ -12,6 +12,7 @@ mod leader;
 mod lies;
 mod operations;
 mod remedies;
+mod volumes;
 mod world;
 
 use std::collections::BTreeMap;
@@ -153,6 +154,7 @@ fn seeds_that_have_found_bugs_pass() {
     ] {
         let mut world = World::new(seed, false);
         world.wipes = false;
+        world.volumes.count_max = 0;
         assert_eq!(run(&mut world), Ok(()), "seed {seed}");
     }
 }

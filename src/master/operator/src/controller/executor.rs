@@ -6,6 +6,7 @@ use kontiki_base::error_chain;
 use kontiki_base::logging::clipped;
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
+use kontiki_cluster::volume_operations::volume_moves;
 use kontiki_cluster::{AddField, CLUSTER_NAME, cluster_configs, machines, revocations};
 use kontiki_join::drain;
 use kontiki_json::Value;
@@ -20,6 +21,7 @@ use crate::planner::plan::{Action, Inventory, MachineAction, Notice, Task};
 use crate::planner::upgrade::Upgrade;
 use crate::record::{Record, internal};
 use crate::upgrade::RemoteRelease;
+use crate::volume_coverage::VolumeCoverage;
 
 pub(super) fn action_span(action: &Action<'_>, record: &Record) -> Span {
     match action {
@@ -38,6 +40,8 @@ pub(super) fn task_span(task: &Task<'_>, record: &Record) -> Span {
         Task::InspectUpgrade { .. } => ("inspect upgrade", ""),
         Task::PrepareUpgrade { .. } => ("prepare upgrade", ""),
         Task::Drain { machine, .. } => ("drain", machine.name.as_str()),
+        Task::EvictUnmanagedUsers { machine, .. } => ("move volumes", machine.name.as_str()),
+        Task::CreateMoves { name, .. } => ("move volumes", *name),
         Task::RemoveMember { .. } => ("remove member", ""),
         Task::Revoke { .. } => ("revoke", ""),
     };
@@ -63,6 +67,9 @@ impl ClusterController {
             }
             Action::WriteStatus(new) => {
                 self.metrics.export(&new, inventory.machines);
+                let volumes = &inventory.volumes;
+                let coverage = VolumeCoverage::of(volumes, inventory.record, inventory.time);
+                self.metrics.export_volumes(volumes, &coverage);
                 if *new != config.status {
                     let patch = Value::serialized(&[AddField::new("/status", &new)]);
                     let patched = self.client.patch(
@@ -154,6 +161,13 @@ impl ClusterController {
                         client.patch(machines(), ("", name), "status", PatchKind::Json, &patch);
                     self.machines.cache_write_response(&patched.await?);
                 }
+                MachineAction::DeleteMove(volume_move) => {
+                    let m = &volume_move.metadata;
+                    let options = DeleteOptions::for_uid(&m.uid);
+                    client
+                        .delete(volume_moves(), &m.namespace, &m.name, &options)
+                        .await?;
+                }
                 MachineAction::DeleteNode => {
                     let options = DeleteOptions::default();
                     client.delete(known::nodes(), "", name, &options).await?;
@@ -232,16 +246,29 @@ impl ClusterController {
                 machine,
                 is_removal,
             } => {
-                let state = match self.drain(machine, is_removal).await {
-                    Ok(names) if names.is_empty() => DrainState::Drained,
-                    Ok(names) => DrainState::Waiting(RemainingPods::Listed { names }),
-                    Err(error) => DrainState::Waiting(RemainingPods::EvictionFailed {
-                        error: error.to_string(),
-                    }),
-                };
+                let state = drain_state(self.drain(machine, is_removal).await);
                 results
                     .drains
                     .insert((machine.name.clone(), is_removal), state);
+            }
+            Task::EvictUnmanagedUsers { machine, claims } => {
+                let remaining = async {
+                    self.cordon(machine).await?;
+                    drain::evict_unmanaged_users(client, &machine.name, &claims).await
+                };
+                let state = drain_state(remaining.await);
+                results.unmanaged_users.insert(machine.name.clone(), state);
+            }
+            Task::CreateMoves { name, moves } => {
+                let errors = results.move_errors.entry(name.to_owned()).or_default();
+                for (claim, object) in moves {
+                    let namespace = kontiki_api::object::namespace(&object);
+                    match client.create(volume_moves(), namespace, &object).await {
+                        Ok(created) => self.volumes.moves.cache_write_response(&created),
+                        Err(e) if e.is_already_exists() => {}
+                        Err(e) => _ = errors.insert(claim, e.to_string()),
+                    }
+                }
             }
             Task::RemoveMember { id } => {
                 let removed = parts.records.store.remove_member(id).await;
@@ -263,11 +290,28 @@ impl ClusterController {
         Ok(())
     }
 
-    async fn drain(&self, machine: &KnownMachine, is_removal: bool) -> Result<String, CallError> {
-        if is_removal && machine.node.as_ref().is_some_and(|n| !n.spec.unschedulable) {
+    async fn cordon(&self, machine: &KnownMachine) -> Result<(), CallError> {
+        if machine.node.as_ref().is_some_and(|n| !n.spec.unschedulable) {
             let cordon = model!(core_v1::Node, {"spec": {"unschedulable": true}});
             merge_patch(&self.client, known::nodes(), &machine.name, &cordon).await?;
         }
+        Ok(())
+    }
+
+    async fn drain(&self, machine: &KnownMachine, is_removal: bool) -> Result<String, CallError> {
+        if is_removal {
+            self.cordon(machine).await?;
+        }
         drain::evict_pods(&self.client, &machine.name, is_removal).await
+    }
+}
+
+fn drain_state(remaining: Result<String, CallError>) -> DrainState {
+    match remaining {
+        Ok(names) if names.is_empty() => DrainState::Drained,
+        Ok(names) => DrainState::Waiting(RemainingPods::Listed { names }),
+        Err(error) => DrainState::Waiting(RemainingPods::EvictionFailed {
+            error: error.to_string(),
+        }),
     }
 }

@@ -8,10 +8,10 @@ use kontiki_api::well_known::NODE_USER_PREFIX;
 use kontiki_api::{conditions, model};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
-use kontiki_cluster::volumes::HeldVolumes;
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
 use kontiki_raft::MemberRole;
 
+use super::evacuation::{self, Evacuation};
 use super::plan::{Inventory, MachineAction, Notice, Step, Task, require};
 use crate::machines::{FINALIZER, KnownMachine, cordon_patch, is_cordoned_for_reboot, readiness};
 use crate::status;
@@ -23,7 +23,7 @@ const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Removal {
     NotAllowed,
-    HasVolumes(HeldVolumes),
+    HasVolumes(Evacuation),
     Evicting { pods: RemainingPods },
     Leads,
     LeftMasters,
@@ -40,7 +40,7 @@ impl fmt::Display for Removal {
                 f,
                 "only the object is deleted, as it lacks the annotation {REMOVE_ANNOTATION}=true; a machine that runs registers it again"
             ),
-            Self::HasVolumes(held) => held.fmt(f),
+            Self::HasVolumes(evacuation) => evacuation.fmt(f),
             Self::Evicting { pods } => write!(
                 f,
                 "waiting for the eviction of {pods}; a PodDisruptionBudget may block it"
@@ -106,9 +106,8 @@ pub(super) fn removal<'a>(
         return Continue(Some(Removal::NotAllowed));
     }
     // A volume can also be bound between the deletion and the cordon.
-    let claims = inventory.volumes.by_node.get(&machine.name).cloned();
-    if let Some(held) = HeldVolumes::of(&object.metadata, claims.unwrap_or_default()) {
-        return Continue(Some(Removal::HasVolumes(held)));
+    if let Some(evacuation) = evacuation::evacuate(inventory, machine, &object.metadata)? {
+        return Continue(Some(Removal::HasVolumes(evacuation)));
     }
     // The pods of a node that does not run never terminate; they go with the Node.
     if let Some(node) = &machine.node
@@ -185,7 +184,7 @@ pub(super) fn update(
             return actions;
         }
         Some(Removal::Leads) => actions.push(MachineAction::TransferLeadership),
-        Some(_) => {}
+        Some(_) => actions.extend(evacuation::clean_up(inventory, machine, &object.metadata)),
         None if machine.is_deleting() => return actions,
         // Without the finalizer it is not revoked: a Node that a restore has lost can return.
         None if machine.is_abandoned(now) => {

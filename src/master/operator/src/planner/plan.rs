@@ -1,7 +1,8 @@
 //! The input and the output of the planner.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
@@ -9,6 +10,7 @@ use kontiki_cluster::gate::Verdict;
 use kontiki_cluster::health::{ClusterHealth, HealthState};
 use kontiki_cluster::reasons::MissingVirtualIp;
 use kontiki_cluster::rollout::DrainState;
+use kontiki_cluster::volume_operations::VolumeMove;
 use kontiki_cluster::{ClusterConfig, ClusterStatus, Login, MachineStatus};
 use kontiki_json::Value;
 use kontiki_pki::ClusterKeys;
@@ -29,7 +31,7 @@ pub(crate) struct Inventory<'a> {
     /// Of the current keys.
     pub(crate) ca: &'a CaFacts,
     /// `None` until they are listed.
-    pub(crate) addons: Option<Vec<std::sync::Arc<kontiki_cluster::Addon>>>,
+    pub(crate) addons: Option<Vec<Arc<kontiki_cluster::Addon>>>,
     /// Those that the spec names, as far as they exist.
     pub(crate) logins: BTreeMap<String, Login>,
     pub(crate) missing_virtual_ip: Option<MissingVirtualIp>,
@@ -72,6 +74,16 @@ pub(crate) enum Task<'a> {
         machine: &'a KnownMachine,
         is_removal: bool,
     },
+    /// Cordons the Node, and evicts the pods without a controller that use these claims.
+    EvictUnmanagedUsers {
+        machine: &'a KnownMachine,
+        claims: BTreeSet<String>,
+    },
+    /// Creates VolumeMoves, by their claims, for the machine of this name.
+    CreateMoves {
+        name: &'a str,
+        moves: BTreeMap<String, Value>,
+    },
     RemoveMember {
         id: u64,
     },
@@ -92,6 +104,10 @@ pub(crate) struct TaskResults {
     pub(crate) preparation: Option<Result<Option<String>, String>>,
     /// By the name of the machine, and whether it is for a removal.
     pub(crate) drains: BTreeMap<(String, bool), DrainState>,
+    /// By the name of the machine.
+    pub(crate) unmanaged_users: BTreeMap<String, DrainState>,
+    /// Why moves were not created, by the name of the machine and then by claim.
+    pub(crate) move_errors: BTreeMap<String, BTreeMap<String, String>>,
     pub(crate) member_removals: BTreeMap<u64, Result<(), String>>,
     /// Whether the Revocation existed before.
     pub(crate) revocations: BTreeMap<String, Result<bool, String>>,
@@ -120,6 +136,7 @@ pub(crate) enum MachineAction {
     SetFinalizer(bool),
     PatchNode(Value),
     WriteStatus(Box<MachineStatus>),
+    DeleteMove(Arc<VolumeMove>),
     DeleteNode,
     DeleteMachine,
     TransferLeadership,

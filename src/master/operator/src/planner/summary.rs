@@ -10,6 +10,7 @@ use kontiki_config::FieldErrors;
 
 use super::plan::Inventory;
 use crate::record::Record;
+use crate::volume_coverage::VolumeCoverage;
 use crate::{addon_status, backups, ca_rotation, status};
 
 /// A new leader has this long to take the virtual IP.
@@ -131,7 +132,7 @@ pub(super) fn cluster_status(
         .chain([backups::condition(
             known,
             &inventory.backups,
-            &inventory.volumes,
+            &VolumeCoverage::of(&inventory.volumes, record, now),
             now,
         )])
         .chain([inventory.volumes.condition(now)])

@@ -114,7 +114,7 @@ impl World {
             missing_virtual_ip: None,
             store_problem: None,
             lost_images: Vec::from_iter(self.history.are_images_lost.then(|| "shop:1".into())),
-            volumes: Default::default(),
+            volumes: self.volume_facts(),
             backups: Default::default(),
             time: self.time(),
             now,
@@ -251,8 +251,13 @@ impl World {
                     ..from_value(value).unwrap()
                 };
             }
+            (MachineAction::DeleteMove(volume_move), _) => {
+                self.volumes.moves.remove(&volume_move.metadata.name);
+                self.count_write();
+            }
             (MachineAction::DeleteNode, _) => {
                 self.check_destruction(name)?;
+                self.check_volumes_have_left(name)?;
                 self.store.nodes.remove(name);
                 self.count_write();
             }
@@ -319,26 +324,35 @@ impl World {
                 if is_removal {
                     self.check_destruction(&machine.name)?;
                 }
-                let fails =
-                    self.now < self.hosts[self.index_of(&machine.name)].evictions_fail_until;
-                let error = "a webhook fails".to_owned();
-                let state = if fails {
-                    DrainState::Waiting(RemainingPods::EvictionFailed { error })
-                } else {
-                    DrainState::Drained
-                };
+                let state = self.evict(&machine.name);
                 results
                     .drains
                     .insert((machine.name.clone(), is_removal), state);
             }
+            Task::EvictUnmanagedUsers { machine, .. } => {
+                self.check_destruction(&machine.name)?;
+                let node = self.store.nodes.get_mut(&machine.name).unwrap();
+                Arc::make_mut(node).spec.unschedulable = true;
+                let state = self.evict(&machine.name);
+                results.unmanaged_users.insert(machine.name.clone(), state);
+            }
+            Task::CreateMoves { name, moves } => {
+                self.check_destruction(name)?;
+                moves
+                    .into_values()
+                    .try_for_each(|object| self.create_move(object))?;
+                results.move_errors.insert(name.to_owned(), BTreeMap::new());
+            }
             Task::RemoveMember { id } => {
                 self.check_destruction(&self.hosts[id as usize].name)?;
+                self.check_volumes_have_left(&self.hosts[id as usize].name)?;
                 results
                     .member_removals
                     .insert(id, self.remove_member(id as usize));
             }
             Task::Revoke { name, revocation } => {
                 self.check_destruction(name)?;
+                self.check_volumes_have_left(name)?;
                 results
                     .revocations
                     .insert(name.to_owned(), Ok(self.create_revocation(revocation)));
@@ -346,6 +360,14 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn evict(&self, name: &str) -> DrainState {
+        if self.now >= self.hosts[self.index_of(name)].evictions_fail_until {
+            return DrainState::Drained;
+        }
+        let error = "a webhook fails".to_owned();
+        DrainState::Waiting(RemainingPods::EvictionFailed { error })
     }
 
     /// The store refuses a removal that would cost its quorum.

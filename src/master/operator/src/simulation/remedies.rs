@@ -28,7 +28,9 @@ impl World {
                 ));
             }
             if self.term.is_some()
-                && let Some(remedy) = self.repair_machine().or_else(|| self.repair_spec())
+                && let Some(remedy) = (self.repair_machine())
+                    .or_else(|| self.abandon_volume())
+                    .or_else(|| self.repair_spec())
             {
                 self.count(format_args!("remedy: {remedy}"));
             }

@@ -20,6 +20,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cas::Cas;
+use super::volumes::Volumes;
 use crate::planner::Planner;
 use crate::record::{ClusterState, Record};
 
@@ -217,6 +218,7 @@ pub(super) struct World {
     pub(super) term: Option<Term>,
     pub(super) snapshots: Vec<Snapshot>,
     pub(super) history: History,
+    pub(super) volumes: Volumes,
     /// The leader's caches get only its own writes until then.
     pub(super) stale_until: u64,
     /// Whether machines are wiped. Seeds that have found bugs without that keep their history.
@@ -257,6 +259,7 @@ impl World {
             term: None,
             snapshots: Vec::new(),
             history: History::default(),
+            volumes: Volumes::new(seed),
             wipes: true,
             stale_until: 0,
             writes_until_crash: None,
@@ -339,6 +342,7 @@ impl World {
             for index in 0..self.hosts.len() {
                 self.run_agent(index)?;
             }
+            self.run_volumes()?;
             self.lead()?;
             self.check_state()?;
             self.replace_stolen_ca();

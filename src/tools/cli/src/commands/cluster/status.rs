@@ -211,7 +211,7 @@ async fn read_cluster_config(api: &Client, out: &mut Lines) -> Option<String> {
             ("OptionsAgree", _) => "options",
             ("AddonsApplied", _) => "addons",
             ("Restored", _) => "restore",
-            ("BackedUp", "NoSnapshotYet" | "Disabled") => continue,
+            ("BackedUp", "NoSnapshotYet" | "NoVolumeBackupYet" | "Disabled") => continue,
             ("BackedUp", _) => "backups",
             _ => continue,
         };

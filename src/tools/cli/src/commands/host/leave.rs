@@ -6,9 +6,10 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumePhase;
-use kontiki_api::local_volumes::VOLUME_NAME_PREFIX;
+use kontiki_api::local_volumes::{NODE_ANNOTATION, VOLUME_NAME_PREFIX};
 use kontiki_base::error_chain;
 use kontiki_client::ConnectionTimeouts;
+use kontiki_cluster::volume_copies::VolumeCopies;
 use kontiki_config::flags::show;
 use kontiki_installation::{
     HostRecord, JoinedWorker, KontikiConfig, RunDirLock, host_facts, volumes_dir,
@@ -96,8 +97,9 @@ async fn leave(args: &LeaveCommand, config: &KontikiConfig) -> Result<()> {
         let claims = claims.context("cannot find out whether its volumes are in use")?;
         ensure!(
             claims.is_empty(),
-            "this worker has the only copy of the volumes of {}. Move the data and delete these claims first, or add --abandon-volumes",
-            claims.join(", ")
+            "this worker has the only copy of the volumes of {}. A worker may not move them: as an administrator, run `kontiki volume move --from {}` first. For a volume that Kontiki has not provisioned, move the data and delete the claim. To leave without them, add --abandon-volumes",
+            claims.join(", "),
+            config.node.name
         );
     }
     let deleted = ResetRequest {
@@ -164,7 +166,7 @@ async fn bound_claims(client: &Client, config: &KontikiConfig) -> Result<Vec<Str
                 || v.only_host().or(v.only_node(|name| name == node)).is_some()
         };
         let Some(claim) = volume
-            .filter(is_only_here)
+            .filter(|volume| is_only_here(volume) && !has_moved_away(volume, node))
             .and_then(|volume| volume.spec.claim_ref)
         else {
             continue;
@@ -176,6 +178,14 @@ async fn bound_claims(client: &Client, config: &KontikiConfig) -> Result<Vec<Str
         }
     }
     Ok(claims)
+}
+
+/// Whether another node has the data of a volume, so that a directory on this one is outdated.
+fn has_moved_away(volume: &PersistentVolume, node: &str) -> bool {
+    let arrival = VolumeCopies::of(&volume.metadata).arrival;
+    let present = volume.metadata.annotations.get(NODE_ANNOTATION);
+    present.is_some_and(|name| name != node)
+        && arrival.is_none_or(|arrival| arrival.fallback.as_deref() != Some(node))
 }
 
 /// Parses `--timeout`.
