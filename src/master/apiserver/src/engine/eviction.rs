@@ -3,11 +3,12 @@
 
 use kontiki_api::{ApiError, Cause, UserInfo, object};
 use kontiki_json::{Value, json};
-use kontiki_model::core_v1::{Pod, PodConditionType, PodPhase};
+use kontiki_model::core_v1::{Node, Pod, PodConditionType, PodPhase};
 use kontiki_model::meta_v1::ConditionStatus;
 use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use kontiki_model::policy_v1::{Eviction, PodDisruptionBudget, UnhealthyPodEvictionPolicyType};
 use kontiki_model::{disruption, metadata};
+use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim};
 
 use super::delete::check_preconditions;
 use super::update::{UpdateSource, without_resource_version};
@@ -70,8 +71,50 @@ impl Engine {
             dry_run: options.dry_run,
             ..call.options.clone()
         };
-        let call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
-        self.evict_with_retries(target, &options, call).await
+        let delete_call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
+        self.evict_with_retries(target, &options, delete_call)
+            .await?;
+        call.warn(self.local_volume_warnings(&pod));
+        Ok(())
+    }
+
+    /// Names the volumes that keep the replacement of a pod from leaving a cordoned node.
+    fn local_volume_warnings(&self, object: &Value) -> Vec<String> {
+        let get = |plural, namespace: &str, name: &str| {
+            let entry = self
+                .kinds
+                .built_in_kind("", plural)
+                .cache
+                .get(namespace, name);
+            entry.map(|entry| entry.decode())
+        };
+        let pod = Pod::of(object);
+        let node = pod.spec().node_name().get();
+        let is_cordoned = |node: Value| Node::of(&node).spec().unschedulable().get();
+        if pod.has_finished() || !get("nodes", "", node).is_some_and(is_cordoned) {
+            return Vec::new();
+        }
+        let namespace = object::namespace(object);
+        let warning = |name: &str| {
+            let claim = get("persistentvolumeclaims", namespace, name)?;
+            let claim: PersistentVolumeClaim = kontiki_json::from_value(claim).ok()?;
+            let volume = get("persistentvolumes", "", claim.bound_volume()?)?;
+            let volume: PersistentVolume = kontiki_json::from_value(volume).ok()?;
+            let is_here = volume.only_node(|name| name == node) == Some(node);
+            let remedy = match volume.provisioned_node() {
+                Some(_) => format!(", or until `kontiki volume move --from {node}` has moved it"),
+                None => String::new(),
+            };
+            (is_here && claim.is_lasting() && volume.hold().is_none()).then(|| {
+                format!(
+                    "the volume of the claim {namespace}/{name} is on {node}: a replacement of the pod {} waits until that node is uncordoned{remedy}",
+                    object::name(object)
+                )
+            })
+        };
+        let volumes = pod.spec().volumes().iter();
+        let claims = volumes.map(|volume| volume.persistent_volume_claim().claim_name().get());
+        claims.filter_map(warning).collect()
     }
 
     /// Consults the budget and deletes the pod. Repeats both while other clients change the pod.

@@ -149,6 +149,53 @@ async fn limit_ranges_set_defaults_and_refuse_pods() {
 }
 
 #[tokio::test]
+async fn an_eviction_from_a_cordoned_node_names_the_local_volumes_of_the_pod() {
+    let c = start_with_account().await;
+    let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "w1"}});
+    create(&c, "/api/v1/nodes", node).await;
+    let host = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["w1"]});
+    let volume = json!({
+        "apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "v", "finalizers": [kontiki_api::local_volumes::FINALIZER]},
+        "spec": {
+            "capacity": {"storage": "1Mi"}, "accessModes": ["ReadWriteOnce"], "local": {"path": "/v"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [host]}]}},
+        },
+    });
+    create(&c, "/api/v1/persistentvolumes", volume).await;
+    let claim = json!({
+        "apiVersion": "v1", "kind": "PersistentVolumeClaim",
+        "metadata": {"name": "db", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}, "volumeName": "v"},
+    });
+    create(&c, &format!("{NAMESPACE}/persistentvolumeclaims"), claim).await;
+    let mut user = pod("p");
+    user["spec"]["nodeName"] = "w1".into();
+    user["spec"]["volumes"] = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "db"}}]);
+    create(&c, &format!("{NAMESPACE}/pods"), user).await;
+    let warning = async || {
+        let eviction =
+            json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+        let path = format!("{NAMESPACE}/pods/p/eviction?dryRun=All");
+        let evicted = c.send_as_admin(Method::POST, &path, eviction).await;
+        assert_eq!(evicted.status, 201, "{:?}", evicted.body);
+        evicted
+            .headers
+            .get("warning")
+            .map(|text| format!("{text:?}"))
+    };
+    assert_eq!(warning().await, None);
+    let cordon = json!({"spec": {"unschedulable": true}});
+    c.send_as_admin(Method::PATCH, "/api/v1/nodes/w1", cordon)
+        .await;
+    let text = warning().await.expect("the node is cordoned");
+    assert!(
+        text.contains("default/db") && text.contains("volume move --from w1"),
+        "{text}"
+    );
+}
+
+#[tokio::test]
 async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
     let c = start_with_account().await;
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
