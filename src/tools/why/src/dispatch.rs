@@ -44,13 +44,14 @@ pub(crate) async fn explain(
         "Ingress" => route::explain_ingress(inquiry, &inquiry::view(object)?).await,
         "HTTPRoute" => route::explain_http_route(inquiry, &inquiry::view(object)?).await,
         "PersistentVolumeClaim" => {
-            if let Some(pod) = storage::explain(inquiry, &inquiry::view(object)?).await? {
+            let claim = inquiry::view(object)?;
+            if let Some(pod) = storage::explain(inquiry, &claim).await? {
                 pod::explain(inquiry, &pod).await?;
                 return Err(Finding::waiting(
                     "its volume is created when its pod has a node",
                 ));
             }
-            Ok(())
+            crate::volume_copies::check(inquiry, &claim).await
         }
         "PersistentVolume" => storage::explain_volume(inquiry, &inquiry::view(object)?),
         "Node" => {

@@ -23,6 +23,7 @@ mod scheduling;
 mod service;
 mod stopped_volume;
 mod storage;
+mod volume_copies;
 mod workload;
 
 use std::sync::Arc;

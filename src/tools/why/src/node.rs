@@ -120,7 +120,9 @@ pub(crate) fn explain_machine(inquiry: &mut Inquiry, machine: &Object) -> Outcom
         state(is_machine_ready(machine)),
     );
     let mut conditions = machine.conditions.iter();
-    match conditions.find(|c| c.status != ConditionStatus::True) {
+    // A removal also goes on for a machine that is down, and says what it waits for.
+    let removal = machine.conditions.iter().find(|c| c.reason == "Removing");
+    match removal.or_else(|| conditions.find(|c| c.status != ConditionStatus::True)) {
         Some(c) if UNDER_WAY.contains(&&*c.reason) => Err(Finding::waiting(&c.message)),
         Some(c) => Err(Finding::cause(&c.message, ASK_DOCTOR)),
         None => finalizer,

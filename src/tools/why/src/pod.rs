@@ -63,6 +63,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     if pod.node_name().is_empty() {
         return explain_unscheduled(inquiry, pod).await;
     }
+    check_held_volumes(inquiry, pod).await?;
     let events = inquiry.events(&metadata.namespace, &metadata.uid).await?;
     // A later container may have failed while an earlier one is still starting.
     let mut waiting = None;
@@ -164,6 +165,20 @@ async fn check_lost_data(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
             && conditions::is_true(&claim.status.conditions, DATA_LOST)
         {
             storage::explain(inquiry, &claim).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A pod that has a node mounts no volume that is held.
+async fn check_held_volumes(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
+    if !pod.is_in(PodPhase::Pending) {
+        return Ok(());
+    }
+    let (resource, scheduled) = (known::persistentvolumeclaims(), pod.for_scheduler());
+    for name in Vec::from_iter(scheduled.pvc_names()) {
+        if let Ok(Some(claim)) = inquiry.get(resource, &pod.metadata.namespace, name).await {
+            crate::volume_copies::check_hold(inquiry, &claim).await?;
         }
     }
     Ok(())

@@ -37,7 +37,7 @@ const REMEDIES: [(&str, &str); 14] = [
     ),
     (
         "PersistentVolume's node affinity",
-        "Its volume is tied to a node: remove what keeps the pod from that one.",
+        "Its volume is tied to a node: remove what keeps the pod from that one, or move a local volume with `kontiki volume move`.",
     ),
     (
         "persistent volumes to bind",

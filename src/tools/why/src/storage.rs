@@ -4,12 +4,13 @@ use jiff::SignedDuration;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::{PersistentVolumeClaimPhase, PersistentVolumePhase};
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::local_volumes::{DATA_LOST, confirm_loss_command};
+use kontiki_api::local_volumes::DATA_LOST;
 use kontiki_api::{OpenEnum, conditions};
 use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, StorageClass};
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::Pod;
+use crate::volume_copies;
 
 /// The time that a provisioner has to react.
 const PROVISIONER_TIME: SignedDuration = SignedDuration::from_secs(15);
@@ -176,13 +177,11 @@ pub(crate) async fn explain(
         let message = loss["message"].as_str().unwrap_or_default();
         return Err(Finding::cause(
             format!("the data of the claim {name} is lost: {message}"),
-            format!(
-                "Bring the data back, and the pod starts. Otherwise `{}` starts it without.",
-                confirm_loss_command(&metadata.namespace, name)
-            ),
+            volume_copies::loss_remedy(inquiry, claim).await,
         ));
     }
     if claim.status.phase == PersistentVolumeClaimPhase::Bound {
+        volume_copies::check_hold(inquiry, claim).await?;
         crate::stopped_volume::check(inquiry, metadata).await?;
         return Ok(None);
     }
