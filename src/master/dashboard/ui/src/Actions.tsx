@@ -47,6 +47,17 @@ async function podsOnNode({ metadata }: KubeObject, verb: string): Promise<strin
   return pods.length ? `${verb} ${counted(pods.length, "pod")}: ${names(pods)}` : "has no pods that would move";
 }
 
+/** A further sentence about the pods of a node that have local volumes, if there are any. */
+async function podsThatWait(node: string): Promise<string> {
+  const volumes = (await list("persistentvolumes").catch(ignoring(403))) ?? [];
+  const claims = volumes.filter((v) => v.metadata.annotations?.["kontiki.dev/local-volume-node"] === node).map((v) => v.spec.claimRef);
+  const isLocal = (pod: KubeObject, name?: string) => claims.some((c) => c && c.namespace === pod.metadata.namespace && c.name === name);
+  const pods = (await evictable(node)).filter((pod) =>
+    pod.spec.volumes?.some((v: any) => isLocal(pod, v.persistentVolumeClaim?.claimName)),
+  );
+  return pods.length ? `. These wait for their local volumes, unless you first run kontiki volume move --from ${node}: ${names(pods)}` : "";
+}
+
 async function drain(path: string, node: string, { report, signal }: Confirmed) {
   for (;;) {
     if (!(await call(path, { signal })).spec.unschedulable) throw new Error("The node was uncordoned.");
@@ -156,7 +167,7 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
       title: "Drain",
       effect: "A drain cordons the node, and evicts its pods as their budgets allow. Their emptyDir volumes are lost.",
       isDanger: true,
-      impact: (node) => podsOnNode(node, "evicts"),
+      impact: async (node) => (await podsOnNode(node, "evicts")) + (await podsThatWait(node.metadata.name)),
       // Otherwise pods would move to a node that is drained next.
       prepare: cordon(true),
       run: (node, confirmed) => drain(path(node), node.metadata.name, confirmed),
@@ -168,7 +179,7 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
         title: "Delete",
         effect:
           id === MACHINES
-            ? "The machine is drained, leaves the cluster and is revoked. Pods without a controller are lost, and its local volumes become unreachable. A master no longer counts for the quorum."
+            ? "Its local volumes move to other nodes. Then the machine is drained, leaves the cluster and is revoked. Pods without a controller are lost. A master no longer counts for the quorum."
             : "This cannot be undone. What an object owns or contains is deleted with it.",
         isDanger: true,
         impact: (object) => losses(id, path(object), object),

@@ -1,4 +1,4 @@
-// Downloads a snapshot and the recovery file as `kontiki snapshot` does, and shows the scheduled snapshots.
+// Downloads a snapshot and the recovery file as `kontiki snapshot` does, and shows the scheduled snapshots and the volumes.
 
 import { useState } from "preact/hooks";
 import { ApiError, call, send, type KubeObject } from "../api";
@@ -8,6 +8,7 @@ import { age, Badge, Card, duration, Facts, Problem, sentence, Table } from "../
 import { bytesText } from "../usage";
 import { ADMINISTER, Needs, READ_CONFIG, useConfig, useMachines } from "./common";
 import { TaskLink } from "./pages";
+import { VolumeOperations, Volumes } from "./Volumes";
 
 /** The layout of envelope.rs in the crate `snapshot`: magic and format, the length of the preamble, and at the end a checksum. */
 const [LENGTH_OFFSET, PREAMBLE_OFFSET, CHECKSUM_BYTES] = [9, 13, 32];
@@ -48,7 +49,9 @@ function Downloads() {
   return (
     <>
       <Card title="1. Take a backup">
-        <p>An encrypted snapshot of all objects, keys and settings. It does not contain the data in volumes, and does not block writes.</p>
+        <p>
+          An encrypted snapshot of all objects, keys and settings. It does not block writes. Volumes have their own backups, listed below.
+        </p>
         <button class="primary" disabled={task.isBusy} onClick={take}>
           {task.isBusy ? "Taking a snapshot…" : "Take and download a snapshot"}
         </button>
@@ -109,6 +112,10 @@ export default function Backups() {
       <Needs to="see the scheduled backups" all={[READ_CONFIG]}>
         {config && <Schedule config={config} />}
       </Needs>
+      <Needs to="see the backups of volumes" all={[["list", "persistentvolumes"]]}>
+        <Volumes />
+      </Needs>
+      <VolumeOperations />
     </div>
   );
 }
