@@ -17,7 +17,7 @@ use crate::transfer::{open_backup, read_blocking};
 
 /// The resources that other objects need, in the order in which they are created. All others
 /// follow, and the webhooks come last, because their servers have to run.
-const FIRST_RESOURCES: [&str; 7] = [
+const FIRST_RESOURCES: [&str; 9] = [
     "customresourcedefinitions",
     "namespaces",
     "priorityclasses",
@@ -25,6 +25,8 @@ const FIRST_RESOURCES: [&str; 7] = [
     "secrets",
     "configmaps",
     "persistentvolumeclaims",
+    "limitranges",
+    "networkpolicies",
 ];
 /// The fields that the cluster sets, as a kind (empty for all), the JSON pointer of an object, and
 /// names in it. Owners get new UIDs, so a reference to one would have its dependent deleted.
@@ -80,7 +82,8 @@ pub struct ExportOptions {
 pub struct ExportedObjects {
     /// The objects, in an order in which they can be created.
     pub objects: Vec<Value>,
-    /// How many selected objects were left out, because controllers create them again.
+    /// How many selected objects were left out, because controllers create them again or because
+    /// they would repeat an operation on a volume.
     pub left_out: u64,
     /// The selected objects that are damaged or cannot be decrypted.
     pub unreadable: Vec<String>,
@@ -124,6 +127,7 @@ pub async fn export(
             match decoder.decode(key, value) {
                 None => export.unreadable.push(name.to_string()),
                 Some(object) if options.is_raw => objects.push((rank(&name), object)),
+                Some(_) if is_volume_operation(&name) => export.left_out += 1,
                 Some(object) if !is_named && is_derived(&name, &object) => export.left_out += 1,
                 Some(object) => objects.push((rank(&name), manifest(object))),
             }
@@ -156,6 +160,15 @@ fn rank(object: &StoredObjectName<'_>) -> usize {
     first.unwrap_or(FIRST_RESOURCES.len() + usize::from(is_last))
 }
 
+/// Whether the object would back up, move or overwrite a volume once more if it were created.
+fn is_volume_operation(name: &StoredObjectName<'_>) -> bool {
+    name.group == "kontiki.dev"
+        && matches!(
+            name.resource,
+            "volumebackups" | "volumemoves" | "volumerestores"
+        )
+}
+
 /// Whether a controller creates the object again from others. What an operator owns, such as a
 /// generated password, may exist nowhere else.
 fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
@@ -169,6 +182,8 @@ fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
         | ("apps", "replicasets" | "controllerrevisions")
         | ("batch", "jobs")
         | ("discovery.k8s.io", "endpointslices") => is_controlled,
+        // A pod refuses an ephemeral volume whose claim it does not own.
+        ("core", "persistentvolumeclaims") => metadata(object).controller().kind().get() == "Pod",
         ("core", "endpoints") => labels.entry("endpoints.kubernetes.io/managed-by").is_set(),
         ("core", "configmaps") => name.name == "kube-root-ca.crt",
         _ => false,
@@ -176,7 +191,7 @@ fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
 }
 
 /// The object without what the cluster has assigned to it.
-fn manifest(mut object: Value) -> Value {
+pub fn manifest(mut object: Value) -> Value {
     let kind = object["kind"].as_str().unwrap_or_default().to_owned();
     // The selector of such a Job is not generated again.
     let has_own_selector = kind == "Job" && Job::of(&object).spec().manual_selector().get();
