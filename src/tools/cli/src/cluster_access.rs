@@ -136,6 +136,12 @@ impl ClusterAccess {
             .or_else(|| self.files().ok()?.namespace())
     }
 
+    /// As [`ClusterAccess::namespace`], and else `default`.
+    pub(crate) fn namespace_or_default(&self, option: Option<&str>) -> String {
+        self.namespace(option)
+            .unwrap_or_else(|| "default".to_owned())
+    }
+
     /// A client for the cluster's API.
     ///
     /// # Errors

@@ -64,6 +64,7 @@ commands! {
     #[command(subcommand)] Token(cluster::token::TokenCommand),
     #[command(subcommand)] Upgrade(cluster::upgrade::UpgradeCommand),
     #[command(subcommand)] Volume(cluster::volume::VolumeCommand),
+    #[command(subcommand)] Namespace(cluster::namespace::NamespaceCommand),
     Apply(cluster::apply::ApplyCommand),
     Get(cluster::get::GetCommand),
     SupportBundle(cluster::support_bundle::SupportBundleCommand),

@@ -6,6 +6,7 @@ pub(crate) mod dashboard;
 pub(crate) mod get;
 pub(crate) mod kubeconfig;
 pub(crate) mod members;
+pub(crate) mod namespace;
 pub(crate) mod secrets;
 pub(crate) mod service_accounts;
 pub(crate) mod status;

@@ -141,7 +141,7 @@ impl SnapshotReadArgs {
     }
 }
 
-fn locates_snapshots(setting: &Setting) -> bool {
+pub(crate) fn locates_snapshots(setting: &Setting) -> bool {
     let is_schedule = *setting == BackupSettings::interval || *setting == BackupSettings::retention;
     node::is_directory(setting)
         || setting.section == BackupSettings::destination.section && !is_schedule
@@ -160,7 +160,7 @@ impl Command for SnapshotCommand {
         kontiki snapshot list --backups-destination s3://backups/cluster  # Those in a bucket
         kontiki snapshot verify cluster.snapshot --recovery-file recovery.key  # On any machine
         kontiki snapshot restore s3://backups/cluster --recovery-file recovery.key  # The newest one, on a new machine
-        kontiki snapshot export cluster.snapshot -n shop | kubectl apply -f -  # A namespace that was deleted by mistake
+        kontiki snapshot export cluster.snapshot -n shop secrets/payment | kubectl apply -f -  # An object that was deleted by mistake
         kontiki snapshot recovery-file > recovery.key  # Keep it apart from the snapshots";
 
     fn run(self, _: &Program) -> Result<()> {
@@ -283,13 +283,24 @@ fn check_may_replace(file: &Path) -> Result<()> {
 
 /// The destination of this master. On another machine, the default directory would be mistaken for
 /// that of a master.
-fn open_destination(config: &KontikiConfig, remedy: &str) -> Result<BackupDestination> {
+pub(crate) fn open_destination(config: &KontikiConfig, remedy: &str) -> Result<BackupDestination> {
     let destination = Path::new(&config.backups.destination);
     ensure!(
         !destination.starts_with(&config.data_dir) || config.data_dir.exists(),
         "this machine is no master, and has no snapshot destination: {remedy}"
     );
     Ok(config.snapshots().open_destination()?)
+}
+
+/// A snapshot on this master's disk, or else in its destination.
+pub(crate) fn locate_by_name(name: &str, config: &KontikiConfig) -> Result<SnapshotLocation> {
+    let (snapshots, name) = (config.snapshots(), name.to_owned());
+    let local = snapshots.fallback();
+    let destination = match local.filter(|_| snapshots.local_dir.join(&name).exists()) {
+        Some(local) => local,
+        None => snapshots.open_destination()?,
+    };
+    Ok(SnapshotLocation { destination, name })
 }
 
 /// The snapshot of a command, and the keys for it.
@@ -303,13 +314,7 @@ async fn find_snapshot(
     };
     let keys = keys.trusting_unencrypted(args.trust_unencrypted);
     let (location, verified) = if SnapshotLocation::is_name(&args.snapshot) {
-        let (snapshots, name) = (config.snapshots(), args.snapshot.clone());
-        let local = snapshots.fallback();
-        let destination = match local.filter(|_| snapshots.local_dir.join(&name).exists()) {
-            Some(local) => local,
-            None => snapshots.open_destination()?,
-        };
-        let location = SnapshotLocation { destination, name };
+        let location = locate_by_name(&args.snapshot, config)?;
         let verified = location.verify(&keys).await?;
         (location, verified)
     } else {
@@ -464,7 +469,7 @@ async fn export(args: SnapshotExportArgs, config: &KontikiConfig) -> Result<()> 
         0 => writeln!(io::stderr())?,
         count => writeln!(
             io::stderr(),
-            "; {count} that controllers create are left out (--raw prints them)"
+            "; {count} that controllers create or that copy volumes are left out (--raw prints them)"
         )?,
     }
     ensure!(

@@ -89,7 +89,7 @@ pub(super) async fn run(args: &ConfirmLossArgs) -> Result<()> {
 }
 
 /// The claim as it was created, without a source whose data was on the same node.
-fn unbound_copy(claim: &Value) -> Value {
+pub(crate) fn unbound_copy(claim: &Value) -> Value {
     let mut new = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {}});
     let (old, mut copy) = (metadata(claim), metadata_mut(&mut new));
     copy.name().copy_from(old.name());

@@ -166,7 +166,7 @@ fn merge(
 }
 
 /// Formats an age as kubectl does.
-fn format_age(seconds: i64) -> String {
+pub(crate) fn format_age(seconds: i64) -> String {
     match seconds {
         s if s < 120 => format!("{}s", s.max(0)),
         s if s < 120 * 60 => format!("{}m", s / 60),

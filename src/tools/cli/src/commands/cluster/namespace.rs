@@ -1,0 +1,368 @@
+//! `kontiki namespace restore`: creates what a snapshot has of a namespace and the cluster lacks.
+//! Claims get their data before any other object exists, so that no pod starts on an empty volume.
+
+mod plan;
+mod source;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use jiff::Timestamp;
+use kontiki_api::catalogue::{self, known};
+use kontiki_api::core_v1::PersistentVolumeClaimPhase;
+use kontiki_api::{Resource, object};
+use kontiki_client::RestClient;
+use kontiki_cluster::volume_operations::{RestoreSpec, VolumeRestore, volume_restores};
+use kontiki_config::flags::show;
+use kontiki_json::Value;
+use kontiki_model::metadata;
+use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volumes::PersistentVolumeClaim;
+use kontiki_reconcile::{Client, ListParams, PatchKind};
+use tokio::time::Instant;
+
+use super::volume::operation::{self, Operation, OperationSpec};
+use super::volume::{backups, list};
+use crate::cluster_access::KubeconfigArgs;
+use crate::commands::host::snapshot::locates_snapshots;
+use crate::node::NodeArgs;
+use crate::output::{self, Confirmation};
+use crate::program::{Command, Program, block_on};
+use crate::raw;
+use crate::report::printable;
+use plan::{ClaimPlan, DataSource, Observed};
+use source::SavedNamespace;
+
+/// A claim whose volume exists is bound within a second.
+const BIND_TIME_MAX: Duration = Duration::from_mins(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Brings a namespace back
+#[derive(Debug, clap::Parser)]
+pub(crate) enum NamespaceCommand {
+    /// Creates the missing objects of a namespace from a snapshot, with the data of its claims
+    #[command(mut_args = show(locates_snapshots))]
+    Restore(RestoreArgs),
+}
+
+/// Options of `namespace restore`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// The name of the namespace. Objects and data that exist stay as they are
+    namespace: String,
+    /// A file, a name in the snapshot destination, or s3://BUCKET/PREFIX/NAME. A directory or
+    /// s3://BUCKET/PREFIX stands for its newest snapshot with the namespace [default: the snapshot
+    /// destination of this master]
+    #[arg(long, value_name = "SNAPSHOT")]
+    snapshot: Option<String>,
+    /// The cluster's recovery file [default: pki/recovery.key in the configuration directory]
+    #[arg(long, value_name = "FILE")]
+    recovery_file: Option<PathBuf>,
+    /// Claims that may start with an empty volume if their data is found nowhere
+    #[arg(long, value_name = "CLAIM", value_delimiter = ',')]
+    allow_empty: Vec<String>,
+    /// Prints where each claim would get its data, and changes nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    node: NodeArgs,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
+
+impl Command for NamespaceCommand {
+    const EXAMPLES: &str = "
+        kontiki namespace restore shop  # On a master, from the newest snapshot that has it
+        kontiki namespace restore shop --dry-run  # Where the data would come from
+        kontiki namespace restore shop --snapshot s3://backups/cluster --recovery-file recovery.key  # On any machine";
+
+    fn run(self, _: &Program) -> Result<()> {
+        let NamespaceCommand::Restore(args) = self;
+        block_on(restore(&args))
+    }
+}
+
+fn print(line: &str) -> Result<()> {
+    Ok(writeln!(output::stdout(), "{}", printable(line))?)
+}
+
+async fn restore(args: &RestoreArgs) -> Result<()> {
+    let name = &*args.namespace;
+    let saved = source::read(args).await?;
+    let rest = args.kubeconfig.for_node(&args.node).connect()?;
+    let client = raw::api_client(&rest);
+    let present: Option<Value> = client.get_opt(known::namespaces(), "", name).await?;
+    ensure!(
+        present.is_none_or(|present| !metadata(&present).is_deleting()),
+        "the namespace {name} is still being deleted; try again once it is gone"
+    );
+    for claim in &args.allow_empty {
+        let is_known = saved.claims.iter().any(|c| object::name(c) == claim);
+        ensure!(is_known, "{} has no claim {name}/{claim}", saved.location);
+    }
+    print(&format!(
+        "the namespace {name} as of {}, from {}",
+        saved.time, saved.location
+    ))?;
+    let observed = observe(&rest, &client, &saved, name).await?;
+    let (mut plans, mut missing) = (Vec::new(), Vec::new());
+    for claim in &saved.claims {
+        let claim_name = object::name(claim);
+        let may_be_empty = args.allow_empty.iter().any(|c| c == claim_name);
+        match plan::plan(claim, &saved.volumes, &observed, may_be_empty) {
+            Ok(plan) => {
+                print(&format!("claim {claim_name}: {}", plan.description))?;
+                plans.push(plan);
+            }
+            Err(e) => missing.push(format!("\n  claim {claim_name}: {e}")),
+        }
+    }
+    ensure!(
+        missing.is_empty(),
+        "nothing was changed, because claims would lack their data:{}\nTo start them empty, name them with --allow-empty",
+        missing.concat()
+    );
+    if args.dry_run {
+        let count = saved.others.len();
+        return print(&format!(
+            "{count} further objects would be created, unless they exist"
+        ));
+    }
+    if plans.iter().any(|plan| plan.may_miss_newer_data) {
+        args.confirmation
+            .ask("a node that does not answer may have newer data than these claims get")?;
+    }
+    let create = async {
+        create_if_missing(&client, known::namespaces(), &saved.namespace).await?;
+        let restored = restore_claims(&client, name, &plans).await;
+        restored.context("only claims were created, so that no pod starts without its data")?;
+        create_others(&rest, &client, &saved).await
+    };
+    let result = tokio::select! {
+        biased;
+        result = create => result,
+        _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
+    };
+    // A later snapshot has only the part of the namespace that exists now.
+    result.with_context(|| {
+        let location = &saved.location;
+        format!("the restore is incomplete; to go on, repeat it with --snapshot {location}")
+    })
+}
+
+async fn observe(
+    rest: &RestClient,
+    client: &Client,
+    saved: &SavedNamespace,
+    namespace: &str,
+) -> Result<Observed> {
+    let mut observed = Observed {
+        now: Timestamp::now(),
+        ..Observed::default()
+    };
+    if saved.claims.is_empty() {
+        return Ok(observed);
+    }
+    let all = ListParams::default;
+    let in_namespace = || ListParams {
+        namespace: namespace.to_owned(),
+        ..all()
+    };
+    observed.claims = client
+        .list(known::persistentvolumeclaims(), in_namespace())
+        .await?;
+    observed.volumes = client.list(known::persistentvolumes(), all()).await?;
+    observed.classes = client.list(known::storageclasses(), all()).await?;
+    let nodes: Vec<NodeView> = client.list(known::nodes(), all()).await?;
+    observed.nodes = nodes.into_iter().map(|node| node.metadata).collect();
+    let mut problems;
+    (observed.directories, problems) = list::read_directories(rest).await?;
+    if operation::is_supported(rest).await? {
+        let restores: Vec<VolumeRestore> = client.list(volume_restores(), in_namespace()).await?;
+        let running = restores.into_iter().filter(|r| !r.status.is_finished());
+        observed.restores = running.map(|r| (r.spec.claim, r.metadata.name)).collect();
+        // A volume that is still on its node comes back without the bucket.
+        match backups::read(rest, Some(namespace), None).await {
+            Ok(list) => {
+                observed.backups = list.backups;
+                problems.extend(list.problems);
+            }
+            Err(e) => problems.push(format!("{e:#}")),
+        }
+    }
+    for problem in problems {
+        output::print_error(&format!("warning: {problem}"));
+    }
+    Ok(observed)
+}
+
+/// Whether the object was created.
+async fn create_if_missing(
+    client: &Client,
+    resource: &'static Resource,
+    object: &Value,
+) -> Result<bool> {
+    let (namespace, name) = (object::namespace(object), object::name(object));
+    // A quota or a node port can refuse an object before the server notices that it exists.
+    if client
+        .get_opt::<Value>(resource, namespace, name)
+        .await?
+        .is_some()
+    {
+        return Ok(false);
+    }
+    match client.create(resource, namespace, object).await {
+        Err(e) if e.is_already_exists() => Ok(false),
+        Err(e) => Err(e).with_context(|| format!("cannot create the {} {name}", resource.kind)),
+        Ok(_) => Ok(true),
+    }
+}
+
+async fn restore_claims(client: &Client, namespace: &str, plans: &[ClaimPlan]) -> Result<()> {
+    let (volumes, mut operations) = (known::persistentvolumes(), Vec::new());
+    for plan in plans {
+        match &plan.source {
+            DataSource::NewVolume(volume) => {
+                create_if_missing(client, volumes, volume).await?;
+            }
+            DataSource::Retained { name, patch } => {
+                client
+                    .patch(volumes, ("", name), "", PatchKind::Merge, patch)
+                    .await?;
+            }
+            _ => {}
+        }
+        if let Some(claim) = &plan.new_claim {
+            create_if_missing(client, known::persistentvolumeclaims(), claim).await?;
+        }
+        match &plan.source {
+            DataSource::Backup(id) => {
+                let spec = OperationSpec::Restore(RestoreSpec {
+                    claim: plan.claim.clone(),
+                    backup: Some(id.clone()),
+                    ..RestoreSpec::default()
+                });
+                operations.push(Operation::start(client, namespace, &spec).await?);
+            }
+            DataSource::RunningRestore(name) => {
+                operations.push(Operation::of_restore(namespace, name, &plan.claim));
+            }
+            _ => {}
+        }
+    }
+    operation::follow(client, &mut operations).await?;
+    write!(output::stdout(), "{}", operation::outcomes(&operations))?;
+    operation::check(&operations)?;
+    for plan in plans
+        .iter()
+        .filter(|plan| plan.source != DataSource::Nothing)
+    {
+        wait_until_bound(client, namespace, plan).await?;
+    }
+    Ok(())
+}
+
+async fn wait_until_bound(client: &Client, namespace: &str, plan: &ClaimPlan) -> Result<()> {
+    let (name, deadline) = (&plan.claim, Instant::now() + BIND_TIME_MAX);
+    let mut notice = output::WaitNotice::new(format!("the claim {name}"));
+    while Instant::now() < deadline {
+        let claims = known::persistentvolumeclaims();
+        match client
+            .get::<PersistentVolumeClaim>(claims, namespace, name)
+            .await
+        {
+            Ok(claim) if claim.status.phase == PersistentVolumeClaimPhase::Bound => {
+                let bound = &claim.spec.volume_name;
+                ensure!(
+                    plan.source.volume().is_none_or(|volume| volume == bound),
+                    "the claim {name} was bound to another volume meanwhile, {bound}; delete it, and what has created it"
+                );
+                return Ok(());
+            }
+            Ok(_) => notice.report("it is not bound yet"),
+            Err(e) => notice.report(&e.to_string()),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    bail!("the claim {name} is not bound: see `kontiki why pvc/{name} -n {namespace}`")
+}
+
+async fn create_others(rest: &RestClient, client: &Client, saved: &SavedNamespace) -> Result<()> {
+    let mut resources = BTreeMap::new();
+    let (mut created, mut kept, mut problems) = (0, 0, Vec::new());
+    let progress = output::progress("creating the objects");
+    for object in &saved.others {
+        let (api_version, kind) = (
+            object::text(object, &["apiVersion"]),
+            object::text(object, &["kind"]),
+        );
+        let key = (object::namespace(object), object::name(object));
+        let create = async {
+            if !resources.contains_key(&(api_version, kind)) {
+                let resource = match catalogue::by_api_version(api_version, kind) {
+                    Some(resource) => Some(resource),
+                    None => operation::discover(rest, api_version, kind).await?,
+                };
+                resources.insert((api_version, kind), resource);
+            }
+            let resource = resources[&(api_version, kind)].with_context(|| {
+                format!("cannot create the {kind} {}: the cluster does not serve this kind in {api_version}", key.1)
+            })?;
+            let is_created = create_if_missing(client, resource, object).await?;
+            if !is_created && (kind, key.1) == ("ServiceAccount", "default") {
+                return fill_default_account(client, object).await;
+            }
+            Ok(is_created)
+        };
+        match create.await {
+            Ok(true) => created += 1,
+            Ok(false) => kept += 1,
+            Err(e) => problems.push(format!("\n  {e:#}")),
+        }
+    }
+    drop(progress);
+    print(&format!(
+        "created {created} further objects, and kept {kept} that exist"
+    ))?;
+    problems.extend(
+        saved
+            .unreadable
+            .iter()
+            .map(|name| format!("\n  {name} cannot be read")),
+    );
+    ensure!(
+        problems.is_empty(),
+        "objects are missing:{}",
+        problems.concat()
+    );
+    Ok(())
+}
+
+/// A controller creates the ServiceAccount `default` with the namespace, without the pull secrets
+/// and annotations that it had. Returns whether it was still blank.
+async fn fill_default_account(client: &Client, saved: &Value) -> Result<bool> {
+    let (accounts, key) = (
+        known::serviceaccounts(),
+        (object::namespace(saved), "default"),
+    );
+    let present: Value = client.get(accounts, key.0, key.1).await?;
+    let is_blank = |account: &Value| {
+        let fields = kontiki_model::core_v1::ServiceAccount::of(account);
+        !fields.image_pull_secrets().is_set()
+            && !fields.automount_service_account_token().is_set()
+            && !metadata(account).annotations().is_set()
+            && !metadata(account).labels().is_set()
+    };
+    if !is_blank(&present) || is_blank(saved) {
+        return Ok(false);
+    }
+    client
+        .patch(accounts, key, "", PatchKind::Merge, saved)
+        .await?;
+    Ok(true)
+}
