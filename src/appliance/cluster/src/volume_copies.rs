@@ -54,6 +54,9 @@ pub struct VolumeCopies {
     /// The nodes that still have an earlier directory of the volume.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub former_nodes: BTreeSet<String>,
+    /// The last operation that has held it, which knows its volumes by this once their pod is gone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_for: Option<String>,
     /// The uid of the last operation that has given it a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_operation: Option<String>,

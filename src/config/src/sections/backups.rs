@@ -8,6 +8,7 @@ use kontiki_json::Value;
 use crate::field_error::FieldErrors;
 use crate::forms;
 use crate::value::SettingValue;
+use crate::value::kinds::Size;
 
 fn directory_or_url(text: &str) -> Result<Value, FieldErrors> {
     match text.contains("://") {
@@ -36,6 +37,10 @@ crate::settings! {
         /// the destination is on the masters; 0 for none
         #[setting(Cluster, Live, range(0, 90))]
         pub volume_disk_percent: u32 = "20",
+        /// Bytes per second that backups, standbys and the first part of moves may use together; 0
+        /// for no limit
+        #[setting(Cluster, Live)]
+        pub volume_bandwidth: Size = "0",
         /// Time for which the backups of a deleted volume are kept
         #[setting(Cluster, Live)]
         pub deleted_volume_retention: Duration = "720h",

@@ -125,7 +125,11 @@ impl XattrOwner<'_> {
             XattrOwner::Open(file) => fs::flistxattr(file, names),
             XattrOwner::Path(path) => fs::llistxattr(path, names),
         };
-        if matches!(list(&mut []), Ok(0) | Err(Errno::NOTSUP)) {
+        let length = match self {
+            XattrOwner::Open(file) => fs::flistxattr_query(file),
+            XattrOwner::Path(path) => fs::llistxattr_query(path),
+        };
+        if matches!(length, Ok(0) | Err(Errno::NOTSUP)) {
             return Ok(Xattrs::default());
         }
         let (mut names, mut value) = (vec![0; XATTR_BYTES_MAX], vec![0; XATTR_BYTES_MAX]);

@@ -109,7 +109,9 @@ fn describe(root: &Path) -> Vec<String> {
         let name = name.expect("it is below").to_owned();
         let first = first_names.entry(m.ino()).or_insert_with(|| name.clone());
         let content = m.is_file().then(|| Id::of(&fs::read(&path).expect("read")));
-        let (target, xattrs) = (path.read_link().ok(), XattrOwner::Path(&path).read());
+        let (target, mut note) = (path.read_link().ok(), [0; 8]);
+        let xattrs = rustix::fs::lgetxattr(&path, "user.note", &mut note)
+            .map(|length| note[..length].to_vec());
         let status = (m.mode(), m.uid(), m.gid(), m.mtime(), m.mtime_nsec());
         format!("{name:?} {first:?} {status:?} {content:?} {target:?} {xattrs:?}")
     };

@@ -68,6 +68,7 @@ fn backup_config(config: &KontikiConfig) -> BackupConfig {
         destination: snapshots.destination,
         bucket: snapshots.bucket,
         disk_percent: config.backups.volume_disk_percent,
+        bandwidth: config.backups.volume_bandwidth.0.unsigned_abs(),
         deleted_retention: config.backups.deleted_volume_retention,
     }
 }

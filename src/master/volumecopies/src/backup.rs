@@ -14,7 +14,6 @@ use crate::catalog::{read_snapshots, tag, tag_of};
 use crate::cluster::{Cluster, Member};
 use crate::error::{CopyError, Result};
 use crate::locks::Lane;
-use crate::nodes::Access;
 use crate::planner::NodeState;
 use crate::progress::Reporter;
 use crate::repositories::{Site, VolumeRepository, parse_name};
@@ -168,7 +167,7 @@ impl Cluster {
             moment: Moment::Backup,
         };
         let (copies, time) = match node
-            .run_with(job, (&backends, Access::Append), reporter)
+            .run_with(job, (&backends, self.paced()), reporter)
             .await?
         {
             Outcome::Sent(copies, age) if copies.len() == members.len() => {
@@ -264,7 +263,9 @@ impl Cluster {
                     last.repository.ends_with(&repository.name) && is_at(site, &last)
                 })
             });
-            if cluster == self.storage.cluster && !is_needed {
+            // In a bucket, those of the cluster before a restore may be those of one that still runs.
+            let is_own = cluster == self.storage.cluster || matches!(site, Site::Node(_));
+            if is_own && !is_needed {
                 tracing::info!(repository = repository.location, "removing expired backups");
                 self.remove_repository(site, repository).await?;
             }

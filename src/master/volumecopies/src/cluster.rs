@@ -25,9 +25,10 @@ use kontiki_volumejobs::protocol::ClaimName;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::bandwidth::Bandwidth;
 use crate::error::{CopyError, Result};
 use crate::locks::VolumeLocks;
-use crate::nodes::is_up;
+use crate::nodes::{Access, is_up};
 use crate::planner::NodeState;
 use crate::repositories::BackupStorage;
 
@@ -47,6 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) locks: VolumeLocks,
     /// All data passes the leader, so few backups and restores run at a time.
     pub(crate) transfers: Semaphore,
+    pub(crate) bandwidth: Bandwidth,
     /// The node that gets the restored volumes of each lost one, so that those of one pod meet
     /// again.
     pub(crate) successors: Mutex<HashMap<String, String>>,
@@ -149,20 +151,28 @@ impl Cluster {
     }
 
     /// A volume and those on its node that share a pod with it, directly or not, sorted by name.
+    /// A pod that has ended counts, as the next one of its CronJob needs the same volumes.
     pub(crate) fn group(&self, first: &Member) -> Vec<Member> {
-        let mut group = BTreeMap::from([(first.name().to_owned(), first.clone())]);
-        loop {
-            let members = Vec::from_iter(group.values().cloned());
-            for pod in self.pods_of(&members) {
-                let others = pod.pvc_names();
-                let others = others.flat_map(|c| self.member_of_claim(&pod.metadata.namespace, c));
-                let others = others.filter(|m| m.node() == first.node() && m.claim.is_lasting());
-                group.extend(others.map(|member| (member.name().to_owned(), member)));
+        let namespace = &first.claim.metadata.namespace;
+        let mut pods = self.pods.in_namespace(namespace);
+        pods.retain(|pod| pod.spec.pvcs.len() > 1);
+        let (mut group, mut unvisited) = (BTreeMap::new(), vec![first.clone()]);
+        while let Some(member) = unvisited.pop() {
+            for pod in pods.extract_if(.., |pod| pod.uses_pvc(&member.claim.metadata)) {
+                let others = pod
+                    .pvc_names()
+                    .flat_map(|c| self.member_of_claim(namespace, c));
+                unvisited
+                    .extend(others.filter(|m| m.node() == first.node() && m.claim.is_lasting()));
             }
-            if group.len() == members.len() {
-                return members;
-            }
+            group.entry(member.name().to_owned()).or_insert(member);
         }
+        group.into_values().collect()
+    }
+
+    /// The access of a job that stores a copy, and for which no pod waits.
+    pub(crate) fn paced(&self) -> Access<'_> {
+        Access::Append(Some((&self.bandwidth, self.storage.config().bandwidth)))
     }
 
     pub(crate) fn wants_backups(&self, member: &Member) -> bool {

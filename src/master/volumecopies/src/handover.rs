@@ -55,6 +55,7 @@ impl Cluster {
     pub(crate) async fn hold(&self, member: &Member, operation: &str) -> Result<()> {
         let hold = |record: &mut VolumeRecord| {
             record.hold = Some(operation.to_owned());
+            record.copies.held_for.clone_from(&record.hold);
             (record.node == member.node() && record.copies.arrival.is_none()).ok_or_else(changed)
         };
         self.update(member.name(), hold).await
@@ -199,6 +200,8 @@ impl Cluster {
                 };
                 return self.update(volume, forget).await.and(Err(error));
             }
+            // The arrival stays, and is completed when the pod is gone.
+            Err(error @ CopyError::Node { .. }) => return Err(CopyError::Waiting(error.message())),
             installed => installed?,
         };
         // Without the hold, a volume that its node does not list counts as lost.

@@ -10,6 +10,7 @@
 //! PersistentVolume. A node gets the key of no other volume, and can remove no backup.
 
 mod backup;
+mod bandwidth;
 mod catalog;
 mod cluster;
 mod conditions;
@@ -25,7 +26,11 @@ mod planner;
 mod progress;
 mod repositories;
 mod restore;
+#[cfg(test)]
+mod simulation;
 mod standby;
+#[cfg(test)]
+mod stored_formats;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,6 +93,7 @@ pub fn start(
             locks: locks::VolumeLocks::new(queue.clone()),
             transfers: Semaphore::new(TRANSFERS_MAX),
             successors: Default::default(),
+            bandwidth: Default::default(),
             tasks: group.clone(),
         });
         tokio::join!(

@@ -26,7 +26,7 @@ impl Cluster {
     ) -> Result<String> {
         let (spec, uid) = (&request.spec, &request.metadata.uid);
         let find = || self.member_of_claim(&request.metadata.namespace, &spec.claim);
-        let locked = names(&self.group(&find()?));
+        let locked = names(&self.moved_with(&find()?, uid));
         reporter.step("waiting for another copy of the volume");
         let _guard = self.locks.lock(Lane::Placement, &locked).await;
         let member = find()?;
@@ -53,7 +53,7 @@ impl Cluster {
                 )));
             }
         }
-        let mut members = self.group(&member);
+        let mut members = self.moved_with(&member, uid);
         if names(&members) != locked {
             return Err(CopyError::Waiting("its pods have changed".into()));
         }
@@ -111,6 +111,21 @@ impl Cluster {
         let seconds = stopped.elapsed().as_secs_f64().ceil() as u64;
         reporter.update(|status| status.stopped_seconds = Some(seconds));
         Ok(format!("the volume has moved from {source} to {target}"))
+    }
+
+    /// The group of a volume, with those that an earlier attempt has held when it ended their pod.
+    fn moved_with(&self, member: &Member, operation: &str) -> Vec<Member> {
+        let claims = self.claims.in_namespace(&member.claim.metadata.namespace);
+        let held = claims
+            .iter()
+            .filter_map(|c| self.member_of_volume(&c.spec.volume_name));
+        let held = held.filter(|other| {
+            other.node() == member.node() && other.copies().held_for.as_deref() == Some(operation)
+        });
+        let mut all = Vec::from_iter(self.group(member).into_iter().chain(held));
+        all.sort_by(|a, b| a.name().cmp(b.name()));
+        all.dedup_by(|a, b| a.name() == b.name());
+        all
     }
 
     async fn try_ending(&self, members: &[Member], ending: Ending) -> Result<()> {

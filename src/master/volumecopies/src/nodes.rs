@@ -20,6 +20,7 @@ use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use crate::bandwidth::Bandwidth;
 use crate::error::{CopyError, Result};
 use crate::progress::Reporter;
 
@@ -46,11 +47,11 @@ pub trait KubeletChannel: Send {
 }
 
 /// What a job may do with its repositories.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+#[derive(Clone, Copy)]
+pub(crate) enum Access<'a> {
     Read,
-    /// It also adds packs and indexes.
-    Append,
+    /// It also adds packs and indexes, perhaps at a limited number of bytes per second.
+    Append(Option<(&'a Bandwidth, u64)>),
 }
 
 /// The connections of one operation to one node.
@@ -68,14 +69,14 @@ pub(crate) fn is_up(node: &NodeView) -> bool {
 /// A file has the hash of its content as its name, so a write changes no existing one.
 fn execute(
     backend: &dyn Backend,
-    access: Access,
+    may_append: bool,
     call: StorageOperation,
     content: Bytes,
 ) -> Answered {
     let is_allowed = match &call {
         StorageOperation::List(_) | StorageOperation::Read(..) => true,
         StorageOperation::Write(file) => {
-            access == Access::Append
+            may_append
                 && matches!(file.kind, FileKind::Pack | FileKind::Index)
                 && file.id == Id::of(&content)
         }
@@ -220,7 +221,7 @@ impl NodeClient {
     pub(crate) async fn run_with(
         &self,
         job: Job,
-        repositories: (&[Arc<dyn Backend>], Access),
+        repositories: (&[Arc<dyn Backend>], Access<'_>),
         reporter: &Reporter,
     ) -> Result<Outcome> {
         let number = rand::random();
@@ -238,7 +239,7 @@ impl NodeClient {
     async fn exchange(
         &self,
         number: u64,
-        (backends, access): (&[Arc<dyn Backend>], Access),
+        (backends, access): (&[Arc<dyn Backend>], Access<'_>),
         reporter: &Reporter,
     ) -> Result<Outcome> {
         let (mut answer, mut content) = (None, Bytes::new());
@@ -267,7 +268,12 @@ impl NodeClient {
                         .get(volume)
                         .ok_or_else(|| self.unexpected())?
                         .clone();
-                    let done = spawn_blocking(move || execute(&*backend, access, operation, sent));
+                    if let Access::Append(Some((bandwidth, limit))) = access {
+                        bandwidth.spend(sent.len(), limit).await;
+                    }
+                    let may_append = matches!(access, Access::Append(_));
+                    let done =
+                        spawn_blocking(move || execute(&*backend, may_append, operation, sent));
                     let done = done.await.map_err(|e| self.unreachable(e.into()))?;
                     // The storage has failed, and not the node that would repeat its message.
                     if let StorageAnswer::Failed(why) = done.0 {
@@ -291,28 +297,16 @@ mod tests {
     fn a_node_can_neither_remove_nor_replace_a_file_nor_add_a_snapshot() {
         let dir = tempfile::tempdir().expect("a directory");
         let backend = DirectoryBackend(dir.path().to_owned());
-        let is_done = |access, call, content: &'static str| {
-            let (answer, _) = execute(&backend, access, call, content.into());
+        let is_done = |may_append, call, content: &'static str| {
+            let (answer, _) = execute(&backend, may_append, call, content.into());
             matches!(answer, StorageAnswer::Done)
         };
         let [pack, snapshot] = [FileKind::Pack, FileKind::Snapshot].map(|k| k.file(Id::of(b"old")));
-        assert!(!is_done(Access::Read, StorageOperation::Write(pack), "old"));
-        assert!(is_done(
-            Access::Append,
-            StorageOperation::Write(pack),
-            "old"
-        ));
-        assert!(!is_done(
-            Access::Append,
-            StorageOperation::Write(pack),
-            "new"
-        ));
-        assert!(!is_done(
-            Access::Append,
-            StorageOperation::Write(snapshot),
-            "old"
-        ));
-        assert!(!is_done(Access::Append, StorageOperation::Remove(pack), ""));
+        assert!(!is_done(false, StorageOperation::Write(pack), "old"));
+        assert!(is_done(true, StorageOperation::Write(pack), "old"));
+        assert!(!is_done(true, StorageOperation::Write(pack), "new"));
+        assert!(!is_done(true, StorageOperation::Write(snapshot), "old"));
+        assert!(!is_done(true, StorageOperation::Remove(pack), ""));
         assert_eq!(backend.read(pack, None).expect("it exists"), "old");
     }
 }

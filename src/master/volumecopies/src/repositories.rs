@@ -37,6 +37,8 @@ pub struct BackupConfig {
     pub bucket: BucketOptions,
     /// The share of its disk that a node gives to backups otherwise.
     pub disk_percent: u32,
+    /// The bytes per second of all copies for which no pod waits; 0 for no limit.
+    pub bandwidth: u64,
     /// For how long the backups of a deleted volume are kept.
     pub deleted_retention: Duration,
 }
@@ -94,6 +96,15 @@ pub(crate) fn parse_name(name: &str) -> Option<(&str, &str, &str)> {
     Some((cluster, key, volume))
 }
 
+pub(crate) fn master_key(repository: &str, key: &EncryptionKey) -> MasterKey {
+    let secret = hmac::Key::new(hmac::HMAC_SHA512, key.expose());
+    let derived = hmac::sign(
+        &secret,
+        format!("kontiki volume backups {repository}").as_bytes(),
+    );
+    std::array::from_fn(|i| derived.as_ref()[i]).into()
+}
+
 impl BackupStorage {
     pub(crate) fn config(&self) -> BackupConfig {
         self.config.borrow().clone()
@@ -141,13 +152,12 @@ impl BackupStorage {
                 (location, node.storage(area, token))
             }
         };
-        let secret = hmac::Key::new(hmac::HMAC_SHA512, key.expose());
-        let derived = hmac::sign(&secret, format!("kontiki volume backups {name}").as_bytes());
         VolumeRepository {
+            key: master_key(&name, key),
             name,
             location,
             backend,
-            key: std::array::from_fn(|i| derived.as_ref()[i]).into(),
+
             password: BASE64_STANDARD.encode(key.expose()),
         }
     }

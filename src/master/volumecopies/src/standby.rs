@@ -59,14 +59,17 @@ impl Cluster {
             volumes: volumes.collect(),
             moment: moment_wanted,
         };
+        let is_urgent = moment_wanted == Moment::Stopped;
+        let access = if is_urgent {
+            Access::Append(None)
+        } else {
+            self.paced()
+        };
         let areas = names(members)
             .into_iter()
             .map(|volume| Area::Incoming { volume });
         let backends = Vec::from_iter(areas.map(|area| target.storage(area, &token)));
-        let (copies, time) = match source
-            .run_with(job, (&backends, Access::Append), reporter)
-            .await?
-        {
+        let (copies, time) = match source.run_with(job, (&backends, access), reporter).await? {
             Outcome::Sent(copies, age) if copies.len() == members.len() => {
                 (copies, moment(self.clock.now(), age))
             }
@@ -81,7 +84,6 @@ impl Cluster {
             summary: *summary,
             time,
         });
-        let is_urgent = moment_wanted == Moment::Stopped;
         let job = Job::Receive {
             differences: differences.collect(),
             is_urgent,

@@ -1,10 +1,16 @@
 //! [`VolumeHost`]: what the jobs need of the kubelet.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+use kontiki_restic::Progress;
 
 use crate::error::JobError;
 use crate::protocol::ClaimName;
+
+/// How long the volumes of a deleted pod may take to be unmounted.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+const UNMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the PersistentVolume says of this node now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,4 +58,21 @@ pub trait VolumeHost: Send + Sync + 'static {
     fn install(&self, path: &Path, volume: &str, claim: &ClaimName) -> Result<(), JobError>;
     /// Reports that directories have appeared or gone.
     fn directories_changed(&self);
+}
+
+/// Checks that no pod can get a volume anew, and waits until none has it.
+pub(crate) fn await_release(
+    host: &dyn VolumeHost,
+    volume: &str,
+    progress: &Progress,
+) -> Result<(), JobError> {
+    let start = Instant::now();
+    while host.is_mounted(volume) {
+        progress.check()?;
+        if start.elapsed() >= UNMOUNT_TIMEOUT {
+            return Err(JobError::Mounted(volume.into()));
+        }
+        std::thread::park_timeout(UNMOUNT_POLL_INTERVAL);
+    }
+    (host.standing(volume)? == Standing::Held).ok_or_else(|| JobError::NotHeld(volume.into()))
 }

@@ -1,7 +1,7 @@
 //! [`Receiver`]: keeps the second copy of a volume, restores one, and makes either the volume.
 //!
-//! A difference is applied only once all of it has arrived, and is recorded before. So a second copy
-//! is at one moment, or can be brought to the next without its source.
+//! A difference is applied only once all of it has arrived, and is recorded before. So a second
+//! copy is at one moment, or can be brought to the next without its source.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::backups::FREE_PERCENT;
 use crate::error::{JobError, file_error};
-use crate::host::{Standing, VolumeHost};
+use crate::host::{Standing, VolumeHost, await_release};
 use crate::layout::{Layout, VolumePaths, entry_names, remove_file, remove_tree};
 use crate::protocol::{ClaimName, Difference, SecondCopy};
 
@@ -215,18 +215,13 @@ impl<'a> Receiver<'a> {
         is_restored: bool,
     ) -> Result<(), JobError> {
         let volume = self.volume;
-        if self.host.standing(volume)? != Standing::Held {
-            return Err(JobError::NotHeld(volume.into()));
-        }
+        await_release(self.host, volume, self.progress)?;
         let standby = self.state.standby.filter(|_| self.state.pending.is_none());
         let (copy, found) = match is_restored {
             true => (self.paths.restored.clone(), self.state.restored),
             false => (self.paths.standby.clone(), standby.map(|copy| copy.tree)),
         };
         if copy.is_dir() && found == Some(tree) {
-            if self.host.is_mounted(volume) {
-                return Err(JobError::Mounted(volume.into()));
-            }
             self.record(|state| state.installed = Some(tree))?;
             self.host.retire(&self.paths.directory, volume)?;
             self.host.install(&copy, volume, claim)?;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use kontiki_restic::{Copier, Id, Manifest, Priority, Progress, Repository};
 
 use crate::error::JobError;
-use crate::host::{HookPhase, Standing, VolumeHost};
+use crate::host::{HookPhase, VolumeHost, await_release};
 use crate::layout::{Layout, VolumePaths, entry_names, remove_file};
 use crate::protocol::{Moment, Outcome, SentVolume};
 
@@ -17,9 +17,6 @@ const SENT_PREFIX: &str = "sent-";
 /// After a longer pass so much may have changed that another one shortens the freeze.
 const SHORT_PASS: Duration = Duration::from_secs(10);
 const PASSES_MAX: usize = 4;
-/// How long the volumes of a deleted pod may take to be unmounted.
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
-const UNMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Sender<'a> {
     pub(crate) host: &'a dyn VolumeHost,
@@ -47,9 +44,15 @@ impl<'a> Sender<'a> {
         match self.moment {
             Moment::Any => pass(&mut copiers, Priority::Background, false)?,
             Moment::Stopped => {
-                self.await_release(UNMOUNT_TIMEOUT)?;
+                self.await_release()?;
                 pass(&mut copiers, Priority::Normal, true)?;
-                self.await_release(Duration::ZERO)?;
+                if let Some(sent) = self
+                    .volumes
+                    .iter()
+                    .find(|v| self.host.is_mounted(&v.volume))
+                {
+                    return Err(JobError::Mounted(sent.volume.clone()));
+                }
             }
             Moment::Backup | Moment::Frozen => (captured, moment) = self.capture(&mut copiers)?,
         }
@@ -109,21 +112,9 @@ impl<'a> Sender<'a> {
     }
 
     /// Waits until no pod has the volumes, and checks that none can get them.
-    fn await_release(&self, timeout: Duration) -> Result<(), JobError> {
-        let start = Instant::now();
-        for SentVolume { volume, .. } in self.volumes {
-            if self.host.standing(volume)? != Standing::Held {
-                return Err(JobError::NotHeld(volume.clone()));
-            }
-            while self.host.is_mounted(volume) {
-                self.progress.check()?;
-                if start.elapsed() >= timeout {
-                    return Err(JobError::Mounted(volume.clone()));
-                }
-                std::thread::park_timeout(UNMOUNT_POLL_INTERVAL);
-            }
-        }
-        Ok(())
+    fn await_release(&self) -> Result<(), JobError> {
+        (self.volumes.iter())
+            .try_for_each(|sent| await_release(self.host, &sent.volume, self.progress))
     }
 
     /// Copies most of the data while the pods run, and the rest of one moment.

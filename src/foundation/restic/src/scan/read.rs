@@ -8,6 +8,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::fs::{self, FileType, Mode, OFlags, SeekFrom};
@@ -26,6 +27,9 @@ use crate::work::{Priority, in_parallel};
 const PART_BYTES: u64 = 16 << 20;
 /// Threads take so many small files at a time, which keeps neighbours in one pack.
 const BATCH_FILES: usize = 256;
+/// After this time, a capture ends if it would take so many times longer than it may.
+const PACE_SAMPLE: Duration = Duration::from_secs(1);
+const PACE_TOLERANCE: f64 = 2.0;
 /// What a spool leaves free of its disk.
 const SPOOL_FREE_PERCENT: u64 = 3;
 
@@ -170,6 +174,7 @@ impl Reader<'_> {
                     _ => None,
                 },
                 block: Vec::new(),
+                start: Instant::now(),
             };
             let mut done = Vec::new();
             while let Some(batch) = queue.next()? {
@@ -230,6 +235,7 @@ struct ReadWorker<'a> {
     opener: PlaceOpener<'a>,
     writer: Option<PackWriter<'a>>,
     block: Vec<u8>,
+    start: Instant,
 }
 
 impl ReadWorker<'_> {
@@ -273,6 +279,7 @@ impl ReadWorker<'_> {
         let mut ids = Vec::new();
         for index in part.blocks.clone() {
             reader.walk.check()?;
+            self.check_pace()?;
             let offset = index * reader.block_bytes;
             let length = reader.block_bytes.min(node.status.size - offset);
             let is_hole = may_have_holes
@@ -296,6 +303,18 @@ impl ReadWorker<'_> {
             reader.walk.progress.advance(length);
         }
         Ok(ids)
+    }
+
+    /// Frozen writers go on at once if the deadline is out of reach.
+    fn check_pace(&self) -> Result<()> {
+        let walk = self.reader.walk;
+        let Some(deadline) = walk.deadline.filter(|_| self.start.elapsed() > PACE_SAMPLE) else {
+            return Ok(());
+        };
+        let (done, total) = walk.progress.bytes();
+        let needed = self.start.elapsed().as_secs_f64() * total as f64 / done.max(1) as f64;
+        let allowed = deadline.saturating_duration_since(self.start).as_secs_f64();
+        (needed <= allowed * PACE_TOLERANCE).ok_or(Error::DeadlineExceeded)
     }
 
     fn store(&mut self, id: Id, is_hole: bool) -> Result<()> {

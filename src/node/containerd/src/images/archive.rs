@@ -1,10 +1,8 @@
 //! Decompresses image archives, which containerd 1.6 does not do itself.
 
-use std::io::{self, BufRead, Read, Write};
+use std::io::{self, BufRead, Write};
 
 use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::StreamingDecoder;
-use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 
 /// The endings of the names of archives.
 pub(super) const SUFFIXES: [&str; 5] = [".tar", ".tar.gz", ".tgz", ".tar.zst", ".tzst"];
@@ -17,10 +15,7 @@ pub fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io::Resul
     match input.fill_buf()? {
         [0x1f, 0x8b, ..] => io::copy(&mut MultiGzDecoder::new(input), output).map(drop),
         [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => {
-            while !input.fill_buf()?.is_empty() {
-                copy_zstd_frame(&mut input, output)?;
-            }
-            Ok(())
+            io::copy(&mut zstd::Decoder::with_buffer(input)?, output).map(drop)
         }
         [0xfd, b'7', b'z', b'X', b'Z', ..]
         | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..]
@@ -31,28 +26,15 @@ pub fn decompress(mut input: impl BufRead, output: &mut impl Write) -> io::Resul
     }
 }
 
-fn copy_zstd_frame(input: &mut impl Read, output: &mut impl Write) -> io::Result<u64> {
-    match StreamingDecoder::new(&mut *input) {
-        Ok(mut frame) => io::copy(&mut frame, output),
-        Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-            length,
-            ..
-        })) => io::copy(&mut input.take(length.into()), &mut io::sink()),
-        Err(error) => Err(io::Error::other(error)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
-
     use super::*;
 
     #[test]
     fn archives_of_several_frames_are_read_and_truncated_ones_fail() -> io::Result<()> {
         let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         gzip.write_all(b"tar")?;
-        let zstd = compress_to_vec(&b"tar"[..], CompressionLevel::Fastest);
+        let zstd = zstd::encode_all(&b"tar"[..], 1)?;
         let with_skippable_frame = [b"\x50\x2a\x4d\x18\x01\0\0\0x", &zstd[..]].concat();
         for frame in [gzip.finish()?, zstd, with_skippable_frame] {
             let mut output = Vec::new();
