@@ -7,6 +7,7 @@ pub mod crdcheck;
 pub mod csi_sidecars;
 pub mod go_operator;
 pub mod helm_addon;
+pub mod volumes;
 
 use std::time::Duration;
 

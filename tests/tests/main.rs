@@ -16,4 +16,5 @@ mod network;
 mod operator;
 mod pages;
 mod settings;
+mod volumes;
 mod whole_node;

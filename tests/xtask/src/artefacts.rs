@@ -16,7 +16,7 @@ mod storage_tools;
 mod vm_kernel;
 mod web_image;
 
-pub use conda::{moto, seaweedfs, terraform};
+pub use conda::{moto, restic, seaweedfs, terraform};
 pub use database_image::{postgresql_image, zookeeper_image};
 pub use debian_disk::{SHELL_PORT, debian_disk};
 pub use debian_tree::debian_tree;

@@ -11,12 +11,13 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 10] = [
+const PARTS: [&str; 11] = [
     "doc",
     "host",
     "pages",
     "kernel",
     "lifecycle",
+    "volumes",
     "image",
     "arm64",
     "container",
@@ -134,6 +135,12 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
         "lifecycle" => {
             // Here, so that the build does not count against the timeout of its test.
             xtask::artefacts::previous_release()?;
+            Some(build_release()?)
+        }
+        "volumes" => {
+            xtask::artefacts::postgresql_image()?;
+            xtask::artefacts::seaweedfs()?;
+            xtask::artefacts::restic()?;
             Some(build_release()?)
         }
         // Older distributions need the binary of a release, which asks for an older glibc.

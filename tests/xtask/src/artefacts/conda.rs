@@ -1,4 +1,4 @@
-//! Terraform, its providers, an emulator of AWS and a server of S3, from conda-forge.
+//! Terraform, its providers, an emulator of AWS, a server of S3 and restic, from conda-forge.
 
 use std::path::PathBuf;
 
@@ -23,6 +23,11 @@ pub fn moto() -> Result<PathBuf> {
 /// A directory with `bin/weed`, which serves S3.
 pub fn seaweedfs() -> Result<PathBuf> {
     install("seaweedfs=4.18")
+}
+
+/// A directory with `bin/restic`.
+pub fn restic() -> Result<PathBuf> {
+    install("restic=0.18.1")
 }
 
 fn install(packages: &str) -> Result<PathBuf> {

@@ -1,0 +1,12 @@
+//! Backups, moves and standbys of local volumes, on a lab.
+
+// A server of S3, and restic as the reader of its repositories.
+mod bucket;
+// A client of PostgreSQL that records which rows are acknowledged.
+mod client;
+// The short test, for `make test`.
+mod counter;
+// Files with all that a copy has to keep.
+mod files;
+// The long tests, for `make test-all`.
+mod postgresql;
