@@ -104,6 +104,14 @@ pub fn pss_kib(pid: u32) -> Result<u64> {
     number_in(pid, "smaps_rollup", "Pss:")
 }
 
+/// The resident memory of a process that no file backs, in KiB.
+///
+/// # Errors
+/// There is no such process.
+pub fn anonymous_kib(pid: u32) -> Result<u64> {
+    number_in(pid, "status", "RssAnon:")
+}
+
 /// The bytes that a process has caused to be written to disks.
 ///
 /// # Errors

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod containerd_baseline;
+pub mod volumes;
 
 use std::io::{BufWriter, Write};
 use std::path::Path;

@@ -32,6 +32,7 @@ const PARTS: &[&str] = &[
     "node",
     "worker",
     "kubelet",
+    "volumes",
     "pods",
     "policies",
     "dns",
@@ -108,7 +109,7 @@ fn usage() -> String {
   --nodes N         the fake nodes of these steps and of the part nodes [default: a number for each step]
   --dir DIR         the directory for profiles and the data of the --ha parts [default: the temporary directory]
   --seconds N       for how long a rate is measured [default: 10]
-  --megabytes N     the size of a large state [default: 1024]
+  --megabytes N     the size of a large state, and of the larger volumes [default: 1024]
   -h, --help        prints this text"
     )
 }
@@ -208,6 +209,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "node" => node::run(&o.kontiki, print),
         "worker" => worker_join::run(&o.kontiki, print),
         "kubelet" => kubelet::run(&o.kontiki, print),
+        "volumes" => kubelet::volumes::run(&o.kontiki, o.megabytes, o.measurement_duration, print),
         "pods" => pod_network::run(o.measurement_duration, print),
         "policies" => network_policies::run(print),
         "dns" => dns::run(o.measurement_duration, print),
