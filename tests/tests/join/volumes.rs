@@ -177,6 +177,7 @@ fn a_volume_that_cannot_move_holds_the_removal_until_its_claim_is_abandoned() ->
     })?;
     ensure!(cluster.kubectl("get node w1 -o jsonpath={.spec.unschedulable}")? == "true");
     annotate("abandon-volumes=default/data")?;
+    cluster.kubectl("delete machine w1 --ignore-not-found")?;
     cluster.wait_for_object(LOSS, "NodeGone")?;
     wait_for("which is not in the cluster", || {
         cluster.kontiki("why pvc/data")

@@ -122,15 +122,24 @@ pub(crate) async fn loss_remedy(inquiry: &mut Inquiry, claim: &PersistentVolumeC
     if let Some(volume) = volume_of(inquiry, claim).await {
         let copies = VolumeCopies::of(&volume.metadata);
         let standby = copies.standby.and_then(|s| Some((s.node, s.time?)));
-        ways.extend(standby.map(|(node, time)| {
-            let time = time_text(time);
-            format!("Its standby on {node} is from {time}: `{restore} --standby` uses it.")
-        }));
-        ways.extend(copies.backup.map(|backup| {
+        let standby = standby.map(|(node, time)| {
+            let shown = time_text(time);
+            (
+                time,
+                format!("Its standby on {node} is from {shown}: `{restore} --standby` uses it."),
+            )
+        });
+        let backup = copies.backup.map(|backup| {
             let place = storing_node(&backup).map_or_default(|node| format!(", on {node}"));
-            let (id, time) = (&backup.id, time_text(backup.time));
-            format!("Its last good backup is {id} from {time}{place}: `{restore}` restores it.")
-        }));
+            let (id, shown) = (&backup.id, time_text(backup.time));
+            let way = format!(
+                "Its last good backup is {id} from {shown}{place}: `{restore}` restores it."
+            );
+            (backup.time, way)
+        });
+        let mut found = Vec::from_iter(standby.into_iter().chain(backup));
+        found.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+        ways.extend(found.into_iter().map(|(_, way)| way));
     } else if let Some((message, _)) = reported(claim, BACKED_UP) {
         ways.push(format!(
             "`{restore}` restores its newest backup ({message})."

@@ -101,7 +101,9 @@ function Progress({ status = {}, label }: { status?: OperationStatus; label: str
   return (
     <>
       <progress aria-label={label} value={doneBytes} max={totalBytes} />
-      {bytesText(doneBytes)} of {bytesText(totalBytes)}
+      <div>
+        {bytesText(doneBytes)} of {bytesText(totalBytes)}
+      </div>
     </>
   );
 }
