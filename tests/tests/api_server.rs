@@ -272,3 +272,56 @@ fn the_revision_of_a_deployment_does_not_raise_its_generation() -> Result<()> {
     }
     Ok(())
 }
+
+/// The controller patches single addresses of a Service with 32 pods or more.
+#[test]
+fn large_endpoints_lose_what_a_removed_policy_has_written() -> Result<()> {
+    let _host = TestHost::enter_new_network_namespace()?;
+    let mut master = TestMaster::new(&process::kontiki_path()?, 1)?;
+    let controllers = "endpoints-controller,serviceaccount-controller";
+    master.start(&["server", "--controllers", controllers])?;
+    let (observer, file) = (master.observer(), master.path("objects.json"));
+    let send = |command: &str, items: Vec<kontiki_json::Value>| {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": items});
+        std::fs::write(&file, list.to_string())?;
+        let command = format!("{command} -f {}", file.display());
+        master.kubectl(&Vec::from_iter(command.split(' ')))
+    };
+    let group = "admissionregistration.k8s.io/v1";
+    let change =
+        r#"[JSONPatch{op: "add", path: "/subsets/0/addresses/0/hostname", value: "marked"}]"#;
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE", "UPDATE"],
+        "resources": ["endpoints"], "resourceNames": ["web"]});
+    let policy = json!({"apiVersion": group, "kind": "MutatingAdmissionPolicy", "metadata": {"name": "p"},
+        "spec": {"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never",
+            "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": change}}]}});
+    let binding = json!({"apiVersion": group, "kind": "MutatingAdmissionPolicyBinding",
+        "metadata": {"name": "b"}, "spec": {"policyName": "p"}});
+    let pods = Vec::from_iter((10..50).map(|n| {
+        json!({"apiVersion": "v1", "kind": "Pod",
+            "metadata": {"name": format!("web-{n}"), "labels": {"app": "web"}},
+            "spec": {"containers": [{"name": "web", "image": "web"}]},
+            "status": {"podIP": format!("10.244.0.{n}"), "conditions": [{"type": "Ready", "status": "True"}]}})
+    }));
+    observer.wait_for(
+        &["get", "serviceaccount", "default", "-o=name"],
+        WATCH_DEADLINE,
+        |_| true,
+    )?;
+    send("create", [vec![policy, binding], pods.clone()].concat())?;
+    send("apply --server-side --subresource=status", pods)?;
+    master.kubectl(&["create", "service", "clusterip", "web", "--tcp=80"])?;
+    let is_marked = |pods: usize| {
+        let found = observer.until("the addresses are listed", WATCH_DEADLINE, |observer| {
+            let found = observer.object("endpoints", "web")?["subsets"][0]["addresses"].to_string();
+            ensure!(found.matches("10.244.0.").count() == pods, "{found}");
+            Ok(found)
+        });
+        found.map(|found| found.contains("marked"))
+    };
+    ensure!(is_marked(40)?);
+    master.kubectl(&["delete", "mutatingadmissionpolicybinding", "b"])?;
+    master.kubectl(&["delete", "pod", "web-49"])?;
+    ensure!(!is_marked(39)?);
+    Ok(())
+}
