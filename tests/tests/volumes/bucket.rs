@@ -19,9 +19,15 @@ pub(super) const CREDENTIALS: [(&str, &str); 2] = [
 const IDENTITIES: &str = r#"{"identities": [{"name": "test",
     "actions": ["Admin", "Read", "Write", "List"],
     "credentials": [{"accessKey": "id", "secretKey": "secret"}]}]}"#;
+const VOLUME_SERVER: &str = "server -dir=. -ip=192.0.2.9 -master.volumeSizeLimitMB=1024 \
+    -volume.max=64 -volume.minFreeSpace=0";
+/// The filer of `weed server -s3` omits the master's second port and is redirected, after which it
+/// may loop on a whole core.
+const S3_SERVER: &str = "filer -defaultStoreDir=. -ip=192.0.2.9 -master=192.0.2.9:9333.19333 \
+    -s3 -s3.config=s3.json";
 
 pub(super) struct Bucket {
-    _server: KillOnDrop,
+    _servers: [KillOnDrop; 2],
     network: String,
     dir: tempfile::TempDir,
 }
@@ -41,11 +47,13 @@ impl Bucket {
         let (dir, network) = (tempfile::tempdir()?, machine.path());
         std::fs::write(dir.path().join("s3.json"), IDENTITIES)?;
         let weed = xtask::artefacts::seaweedfs()?.join("bin/weed");
-        let arguments = "server -dir=. -ip=192.0.2.9 -master.volumeSizeLimitMB=1024 \
-            -volume.max=64 -volume.minFreeSpace=0 -s3 -s3.config=s3.json";
-        let mut server = command_in(&network, weed, arguments);
-        server.current_dir(&dir).env("TMPDIR", dir.path());
-        let server = KillOnDrop(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
+        let start = |arguments| -> Result<KillOnDrop> {
+            let mut server = command_in(&network, &weed, arguments);
+            server.current_dir(&dir).env("TMPDIR", dir.path());
+            server.stdout(Stdio::null()).stderr(Stdio::null());
+            Ok(KillOnDrop(server.spawn()?))
+        };
+        let servers = [start(VOLUME_SERVER)?, start(S3_SERVER)?];
         let create = format!(
             "-sSf -X PUT --aws-sigv4 aws:amz:us-east-1:s3 -u id:secret \
             -H x-amz-content-sha256:UNSIGNED-PAYLOAD {ENDPOINT}/backups"
@@ -54,7 +62,7 @@ impl Bucket {
             command_in(&network, "curl", &create).read()
         })?;
         Ok(Bucket {
-            _server: server,
+            _servers: servers,
             network,
             dir,
         })
