@@ -20,6 +20,8 @@ const SIGNING_DURATION_MIN: Duration = Duration::from_secs(10);
 const FENCING_TIMEOUT_BOUNDS: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(600)];
 /// A new cluster alone needs some megabytes.
 const QUOTA_MIN: Size = Size(8 << 20);
+/// `100m` is a tenth of a byte.
+const VOLUME_BANDWIDTH_MIN: Size = Size(100 << 10);
 const CONTAINER_LOG_SIZE_MIN: Size = Size(1 << 10);
 const GATEWAY_IDLE_TIMEOUT_BOUNDS: [Duration; 2] =
     [Duration::from_secs(1), Duration::from_hours(24)];
@@ -98,6 +100,15 @@ fn check_master(config: &Config, given: &Settings, errors: &mut FieldErrors) {
         (Some(QUOTA_MIN), None),
         errors,
     );
+    let bandwidth = &config.backups.volume_bandwidth;
+    if *bandwidth != Size(0) {
+        let bounds = (Some(VOLUME_BANDWIDTH_MIN), None);
+        check_bounds(
+            (BackupSettings::volume_bandwidth, bandwidth),
+            bounds,
+            errors,
+        );
+    }
     let heartbeat = (StoreSettings::heartbeat_interval, &store.heartbeat_interval);
     check_bounds(
         heartbeat,

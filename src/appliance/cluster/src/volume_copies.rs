@@ -54,9 +54,9 @@ pub struct VolumeCopies {
     /// The nodes that still have an earlier directory of the volume.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub former_nodes: BTreeSet<String>,
-    /// The last operation that has held it, which knows its volumes by this once their pod is gone.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub held_for: Option<String>,
+    /// The other local volumes of its last pods. They stay together also while there is no pod.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub companions: BTreeSet<String>,
     /// The uid of the last operation that has given it a directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_operation: Option<String>,
@@ -150,18 +150,37 @@ pub fn wants_backups(claim: &PersistentVolumeClaim, class: Option<&StorageClass>
     choice.is_none_or(|value| value != "false")
 }
 
+/// A class asks for standbys in a way that gives none.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the class {class} has {name}: {text:?}; write {STANDBY_PARAMETER} with a time of at least 1s, such as 1m"
+)]
+pub struct InvalidInterval {
+    class: String,
+    name: String,
+    text: String,
+}
+
 /// The time between the updates of the standbys of a class, if it has them.
 ///
 /// # Errors
-/// The message for a parameter that is no such time.
-pub fn standby_interval(class: &StorageClass) -> Result<Option<Duration>, String> {
-    let Some(text) = class.parameters.get(STANDBY_PARAMETER) else {
+/// The parameter is misspelled, no time, or less than a second.
+pub fn standby_interval(class: &StorageClass) -> Result<Option<Duration>, InvalidInterval> {
+    let similar =
+        || (class.parameters.iter()).find(|(name, _)| name.to_lowercase().contains("standby"));
+    let Some((name, text)) = class
+        .parameters
+        .get_key_value(STANDBY_PARAMETER)
+        .or_else(similar)
+    else {
         return Ok(None);
     };
     let interval = go_duration::parse(text, go_duration::GO_UNITS);
-    let interval = interval.filter(|interval| *interval >= STANDBY_INTERVAL_MIN);
-    interval.map(Some).ok_or_else(|| {
-        let name = &class.metadata.name;
-        format!("{STANDBY_PARAMETER} of the class {name} is {text:?}; write a time such as 1m")
+    let interval =
+        interval.filter(|time| *time >= STANDBY_INTERVAL_MIN && name == STANDBY_PARAMETER);
+    interval.map(Some).ok_or_else(|| InvalidInterval {
+        class: class.metadata.name.clone(),
+        name: name.clone(),
+        text: text.clone(),
     })
 }

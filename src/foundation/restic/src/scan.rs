@@ -21,7 +21,7 @@ use crate::paths::{PlaceOpener, XattrOwner, is_of_host, open_root};
 use crate::repository::{BLOB_BYTES_MAX, Repository};
 use crate::tree::{Content, Directory, FileTime, Node};
 use crate::work::{Priority, Progress};
-use read::{Output, Reader, Reflink, Spool};
+use read::{Fingerprints, Output, Reader, Reflink, Spool};
 use walk::{Draft, Trust, Walk};
 
 /// Small blocks keep the copy of scattered writes small, and large ones the index.
@@ -60,6 +60,7 @@ pub struct Copier<'a> {
     latest: Option<Manifest>,
     base: Option<Id>,
     has_passed: bool,
+    fingerprints: Fingerprints,
 }
 
 /// The changes of one moment, which are not stored yet.
@@ -108,6 +109,7 @@ impl<'a> Copier<'a> {
             latest: previous,
             base: None,
             has_passed: false,
+            fingerprints: Fingerprints::default(),
         })
     }
 
@@ -129,6 +131,7 @@ impl<'a> Copier<'a> {
             base: base.as_ref().map(Manifest::tree),
             latest: base,
             has_passed: false,
+            fingerprints: Fingerprints::default(),
         })
     }
 
@@ -167,6 +170,7 @@ impl<'a> Copier<'a> {
             walk: &walk,
             block_bytes: self.block_bytes(&draft),
             output: Output::Packs(&self.packer),
+            fingerprints: Some(&self.fingerprints),
             priority,
             is_still,
             reflinks: &HashMap::new(),
@@ -193,6 +197,7 @@ impl<'a> Copier<'a> {
             walk: &walk,
             block_bytes,
             output: Output::Spool(&self.packer, &spool, scratch),
+            fingerprints: Some(&self.fingerprints),
             priority: Priority::Normal,
             is_still: true,
             reflinks: &HashMap::new(),
@@ -285,6 +290,7 @@ impl Capture<'_> {
             walk: &walk,
             block_bytes: self.block_bytes,
             output: Output::Packs(&copier.packer),
+            fingerprints: Some(&copier.fingerprints),
             priority: Priority::Background,
             is_still: true,
             reflinks: &self.reflinks,
@@ -324,6 +330,7 @@ pub fn verify(
         walk: &walk(),
         block_bytes: manifest.block_bytes,
         output: Output::Nowhere,
+        fingerprints: None,
         priority,
         is_still: true,
         reflinks: &HashMap::new(),

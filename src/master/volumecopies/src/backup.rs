@@ -75,7 +75,7 @@ impl Cluster {
         let kept = copies
             .backup_node
             .filter(|node| match self.node_state(node) {
-                NodeState::Up => node != own,
+                NodeState::Up => node != own && !self.is_leaving(node),
                 NodeState::Down => attempts < ATTEMPTS_BEFORE_CHANGE,
                 NodeState::Fenced | NodeState::Gone => false,
             });
@@ -115,7 +115,12 @@ impl Cluster {
             result = result.and(self.expire(&repository, reporter).await);
         }
         if let Err(error) = &result {
-            let problem = self.problem(members[0].copies().backup_problem.as_ref(), error);
+            // Only the failures of the schedule delay it.
+            let last = members[0]
+                .copies()
+                .backup_problem
+                .filter(|_| request.is_none());
+            let problem = self.problem(last.as_ref(), error);
             // A cluster that has nowhere to store backups says so in its conditions.
             for member in members
                 .iter()
@@ -263,7 +268,7 @@ impl Cluster {
                     last.repository.ends_with(&repository.name) && is_at(site, &last)
                 })
             });
-            // In a bucket, those of the cluster before a restore may be those of one that still runs.
+            // The cluster from which this one was restored may still use the bucket.
             let is_own = cluster == self.storage.cluster || matches!(site, Site::Node(_));
             if is_own && !is_needed {
                 tracing::info!(repository = repository.location, "removing expired backups");

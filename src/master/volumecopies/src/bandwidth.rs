@@ -2,38 +2,59 @@
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Mutex, watch};
+use tokio::time::sleep;
 
-/// The time until which the data so far has used the bandwidth.
-#[derive(Debug, Default)]
-pub(crate) struct Bandwidth(Mutex<Option<Instant>>);
+use crate::repositories::BackupConfig;
+
+/// Copies take turns of at most this time, so a small one does not wait for a large one.
+const TURN: Duration = Duration::from_millis(50);
+
+pub(crate) struct Bandwidth {
+    config: watch::Receiver<BackupConfig>,
+    turn: Mutex<()>,
+}
 
 impl Bandwidth {
-    /// Waits until `bytes` have been within the limit. A limit of 0 is none.
-    pub(crate) async fn spend(&self, bytes: usize, bytes_per_second: u64) {
-        if bytes == 0 || bytes_per_second == 0 {
-            return;
+    pub(crate) fn new(config: watch::Receiver<BackupConfig>) -> Bandwidth {
+        let turn = Mutex::default();
+        Bandwidth { config, turn }
+    }
+
+    /// Waits until `bytes` have been within the limit, which may change meanwhile.
+    pub(crate) async fn spend(&self, bytes: usize) {
+        let mut left = bytes as f64;
+        while left >= 1.0 {
+            let per_second = self.config.borrow().bandwidth as f64;
+            if per_second == 0.0 {
+                return;
+            }
+            let seconds = TURN.as_secs_f64().min(left / per_second);
+            let _turn = self.turn.lock().await;
+            sleep(Duration::from_secs_f64(seconds)).await;
+            left -= seconds * per_second;
         }
-        let time = Duration::from_secs_f64(bytes as f64 / bytes_per_second as f64);
-        let end = {
-            let (mut used, now) = (self.0.lock(), Instant::now());
-            let start = used.map_or(now, |used| used.max(now));
-            *used.insert(start + time)
-        };
-        sleep_until(end).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn concurrent_copies_share_the_limit() {
-        let (bandwidth, start) = (Bandwidth::default(), Instant::now());
-        bandwidth.spend(1 << 30, 0).await;
-        tokio::join!(bandwidth.spend(3000, 1000), bandwidth.spend(2000, 1000));
-        assert_eq!(start.elapsed().as_secs(), 5);
+    async fn copies_share_the_limit_and_follow_its_changes() {
+        let (sender, config) = watch::channel(BackupConfig {
+            bandwidth: 1000,
+            ..crate::simulation::config()
+        });
+        let (bandwidth, start) = (Bandwidth::new(config), Instant::now());
+        let small = async {
+            bandwidth.spend(1000).await;
+            sender.send_modify(|config| config.bandwidth = 0);
+        };
+        tokio::join!(bandwidth.spend(1 << 30), small);
+        assert_eq!(start.elapsed().as_secs(), 2);
     }
 }

@@ -13,6 +13,7 @@ use kontiki_customendpoints::{CustomEndpoints, EndpointRequest, EndpointResponse
 use kontiki_json::Value;
 use kontiki_restic::{Error, FileKind, Id, Repository, Snapshot};
 
+use crate::error::CopyError;
 use crate::progress::Reporter;
 use crate::repositories::{BackupStorage, Site, VolumeRepository, parse_name};
 
@@ -69,6 +70,15 @@ pub(crate) struct Catalog {
     pub(crate) empty: Vec<(Site, VolumeRepository)>,
     /// What could not be read, with the volume if it is about one.
     pub(crate) problems: Vec<(Option<String>, String)>,
+    /// Whether a node with backups has not answered.
+    pub(crate) is_incomplete_for_now: bool,
+}
+
+impl Catalog {
+    fn record(&mut self, volume: Option<String>, error: &CopyError) {
+        self.is_incomplete_for_now |= error.is_transient();
+        self.problems.push((volume, error.message()));
+    }
 }
 
 /// The readable snapshots of a repository, the oldest first, and the damaged ones.
@@ -92,7 +102,7 @@ impl BackupStorage {
         let mut sites = Vec::new();
         match self.remote_destination().await {
             Ok(destination) => sites.extend(destination.map(Site::Destination)),
-            Err(e) => catalog.problems.push((None, e.message())),
+            Err(e) => catalog.record(None, &e),
         }
         self.nodes.wait_for_sync().await;
         let mut nodes = self.nodes.list();
@@ -116,7 +126,7 @@ impl BackupStorage {
             };
             match names {
                 Ok(names) => all.extend(names.into_iter().map(|name| (site.clone(), name))),
-                Err(e) => catalog.problems.push((None, e.message())),
+                Err(e) => catalog.record(None, &e),
             }
         }
         all
@@ -150,7 +160,7 @@ impl BackupStorage {
             let (snapshots, damaged) = match read {
                 Ok(read) => read,
                 Err(e) => {
-                    catalog.problems.push((volume, e.message()));
+                    catalog.record(volume, &e);
                     continue;
                 }
             };

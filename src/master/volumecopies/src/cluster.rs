@@ -1,6 +1,6 @@
 //! [`Cluster`]: the objects that the operations of one leader read and write.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,9 @@ use kontiki_api::local_volumes::{
 };
 use kontiki_api::{ObjectMeta, model};
 use kontiki_base::{Clock, Tasks};
+use kontiki_cluster::Machine;
 use kontiki_cluster::volume_copies::{
-    COPIES_ANNOTATION, CopyProblem, VolumeCopies, standby_interval, wants_backups,
+    COPIES_ANNOTATION, CopyProblem, InvalidInterval, VolumeCopies, standby_interval, wants_backups,
 };
 use kontiki_cluster::volume_operations::{VolumeBackup, VolumeMove, VolumeRestore};
 use kontiki_reconcile::pod::Pod;
@@ -45,6 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) backups: Informer<VolumeBackup>,
     pub(crate) moves: Informer<VolumeMove>,
     pub(crate) restores: Informer<VolumeRestore>,
+    pub(crate) machines: Informer<Machine>,
     pub(crate) locks: VolumeLocks,
     /// All data passes the leader, so few backups and restores run at a time.
     pub(crate) transfers: Semaphore,
@@ -115,6 +117,12 @@ impl Cluster {
         }
     }
 
+    /// Whether its machine is being removed.
+    pub(crate) fn is_leaving(&self, node: &str) -> bool {
+        let machine = self.machines.get("", node);
+        machine.is_some_and(|machine| machine.metadata.is_deleting() && machine.allows_removal())
+    }
+
     /// Whether a node lists the directory of a volume; `None` if it does not say.
     pub(crate) fn lists_directory(&self, node: &str, volume: &str) -> Option<bool> {
         has_directory(&self.node(node)?.metadata, volume)
@@ -150,29 +158,43 @@ impl Cluster {
         pods
     }
 
+    /// The other local volumes of the pods of a volume, or else those of its last pods. A pod that
+    /// has ended counts, as the next one of its CronJob needs the same volumes.
+    pub(crate) fn companions(&self, member: &Member) -> BTreeSet<String> {
+        let claim = &member.claim.metadata;
+        let mut pods = self.pods.in_namespace(&claim.namespace);
+        pods.retain(|pod| pod.uses_pvc(claim));
+        if pods.is_empty() {
+            return member.copies().companions;
+        }
+        let others = pods
+            .iter()
+            .flat_map(|pod| pod.pvc_names())
+            .filter(|name| **name != claim.name);
+        let others = others.flat_map(|name| self.member_of_claim(&claim.namespace, name));
+        let others = others.filter(|other| other.claim.is_lasting());
+        others.map(|other| other.name().to_owned()).collect()
+    }
+
     /// A volume and those on its node that share a pod with it, directly or not, sorted by name.
-    /// A pod that has ended counts, as the next one of its CronJob needs the same volumes.
     pub(crate) fn group(&self, first: &Member) -> Vec<Member> {
-        let namespace = &first.claim.metadata.namespace;
-        let mut pods = self.pods.in_namespace(namespace);
-        pods.retain(|pod| pod.spec.pvcs.len() > 1);
-        let (mut group, mut unvisited) = (BTreeMap::new(), vec![first.clone()]);
-        while let Some(member) = unvisited.pop() {
-            for pod in pods.extract_if(.., |pod| pod.uses_pvc(&member.claim.metadata)) {
-                let others = pod
-                    .pvc_names()
-                    .flat_map(|c| self.member_of_claim(namespace, c));
-                unvisited
-                    .extend(others.filter(|m| m.node() == first.node() && m.claim.is_lasting()));
+        let mut group = BTreeMap::from([(first.name().to_owned(), first.clone())]);
+        let mut unvisited = Vec::from_iter(self.companions(first));
+        while let Some(name) = unvisited.pop() {
+            let other = self.member_of_volume(&name).filter(|other| {
+                other.node() == first.node() && other.claim_name().0 == first.claim_name().0
+            });
+            if let Some(other) = other.filter(|_| !group.contains_key(&name)) {
+                unvisited.extend(self.companions(&other));
+                group.insert(name, other);
             }
-            group.entry(member.name().to_owned()).or_insert(member);
         }
         group.into_values().collect()
     }
 
     /// The access of a job that stores a copy, and for which no pod waits.
     pub(crate) fn paced(&self) -> Access<'_> {
-        Access::Append(Some((&self.bandwidth, self.storage.config().bandwidth)))
+        Access::Append(Some(&self.bandwidth))
     }
 
     pub(crate) fn wants_backups(&self, member: &Member) -> bool {
@@ -183,7 +205,7 @@ impl Cluster {
     pub(crate) fn standby_interval(
         &self,
         member: &Member,
-    ) -> std::result::Result<Option<Duration>, String> {
+    ) -> std::result::Result<Option<Duration>, InvalidInterval> {
         let class = self.classes.get("", member.claim.class());
         let class = class.filter(|_| member.claim.is_lasting());
         class.map_or(Ok(None), |class| standby_interval(&class))

@@ -5,7 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::conditions::Condition;
 use kontiki_api::object::time_text;
-use kontiki_cluster::volume_copies::{BACKED_UP, STANDBY_READY, VolumeCopies};
+use kontiki_cluster::volume_copies::{BACKED_UP, InvalidInterval, STANDBY_READY, VolumeCopies};
 
 /// What a copy may take beyond two intervals.
 const COPY_ALLOWANCE: Duration = Duration::from_mins(1);
@@ -51,7 +51,7 @@ pub(crate) fn backed_up(
 /// `None` in a class without standbys. `lastProbeTime` is the moment that the standby shows.
 pub(crate) fn standby_ready(
     copies: &VolumeCopies,
-    interval: Result<Option<Duration>, String>,
+    interval: Result<Option<Duration>, InvalidInterval>,
     activity: Option<String>,
     now: Timestamp,
 ) -> Option<Condition> {
@@ -61,7 +61,7 @@ pub(crate) fn standby_ready(
             return Some(condition(
                 STANDBY_READY,
                 "InvalidClass",
-                [Some(why), None, None],
+                [Some(why.to_string()), None, None],
                 now,
             ));
         }

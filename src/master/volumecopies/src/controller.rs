@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
     DIRECTORIES_ANNOTATION, STANDBYS_ANNOTATION, VolumeState, parse_directory_names,
@@ -15,14 +16,13 @@ use kontiki_base::Backoff;
 use kontiki_cluster::volume_copies::{BACKED_UP, STANDBY_READY, VolumeCopies};
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler, WorkQueue};
-use kontiki_volumejobs::protocol::Job;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::cluster::{Cluster, Member, names};
 use crate::conditions;
-use crate::error::{CopyError, Result};
+use crate::error::Result;
 use crate::locks::Lane;
 use crate::nodes::is_up;
 use crate::planner::{Next, NodeState, Step, VolumeFacts, plan_backup, plan_placement};
@@ -118,6 +118,15 @@ impl Cluster {
         self.node_state(node) == NodeState::Up
     }
 
+    fn ready_since(&self, node: &str) -> Option<Timestamp> {
+        let node = self.node(node).filter(|node| is_up(node))?;
+        node.condition("Ready")?
+            .last_transition_time
+            .as_ref()?
+            .parse()
+            .ok()
+    }
+
     fn holders(&self, volume: &str) -> impl Iterator<Item = String> + use<> {
         let nodes = self
             .storage
@@ -172,25 +181,21 @@ impl Cluster {
             // A move also takes the other volumes of its pods.
             has_operation: !restores.is_empty() || moves.any(|m| !m.status.is_finished()),
             is_standby_up: standby.is_some_and(|node| self.is_up(node)),
+            has_new_companions: self.companions(member) != copies.companions,
             is_fallback_up: fallback.is_some_and(|node| self.is_up(node)),
+            nodes_ready_since: [
+                Some(member.node()),
+                standby.map(|s| &**s),
+                copies.backup_node.as_deref(),
+            ]
+            .into_iter()
+            .filter_map(|node| self.ready_since(node?))
+            .max(),
             node_to_clean: former.cloned().chain(others).next(),
             standby_interval: self.standby_interval(member).ok().flatten(),
             backup_interval: config.interval.filter(|_| self.wants_backups(member)),
             is_backup_in_place,
         }
-    }
-
-    async fn clean(&self, volume: &str, node: &str, copies: &VolumeCopies) -> Result<()> {
-        let job = Job::Clean {
-            volume: volume.to_owned(),
-            keeps_standby: copies.standby.as_ref().is_some_and(|s| s.node == node),
-            retires_directory: copies.former_nodes.contains(node),
-        };
-        self.storage
-            .node(node)
-            .run(job, &Reporter::default())
-            .await
-            .map(drop)
     }
 
     async fn execute(
@@ -201,26 +206,20 @@ impl Cluster {
         reporter: &Reporter,
     ) -> Result<()> {
         let (name, own) = (member.name(), std::slice::from_ref(member));
-        let has_data = async || {
-            let inspection = self.storage.node(member.node()).inspect(name).await?;
-            let missing = || CopyError::Waiting("its node does not have the volume".into());
-            inspection.has_data.ok_or_else(missing)
-        };
         match step {
             Step::Arrive => self.arrive(name, reporter).await,
             Step::FallBack => self.fall_back(member).await,
             Step::Release => self.release(name).await,
-            Step::TakeOver => self.take_over(member, None, reporter).await,
+            Step::TakeOver => self.take_over(member, members, None, reporter).await,
             Step::Recover => self.recover(member).await,
             Step::Confirm => {
-                has_data().await?;
+                self.require_data(member).await?;
                 (self.update_copies(own, |c| c.cluster.clone_from(&self.storage.cluster))).await
             }
-            Step::Clean(node) => {
-                has_data().await?;
-                self.clean(name, node, &member.copies()).await?;
-                (self.update_copies(own, |c| _ = c.former_nodes.remove(node))).await
+            Step::RecordCompanions => {
+                (self.update_copies(own, |c| c.companions = self.companions(member))).await
             }
+            Step::Clean(node) => self.clean_node(member, node).await,
             Step::UpdateStandby => self.update_standby(members, reporter).await,
             Step::ForgetStandby => {
                 (self.update_copies(own, |c| (c.standby, c.standby_problem) = (None, None))).await
@@ -286,7 +285,7 @@ impl VolumeController {
     }
 
     /// The volumes of the same pods that are copied with this one.
-    fn companions(
+    fn copied_with(
         &self,
         member: &Member,
         is_copied: impl Fn(&VolumeFacts<'_>) -> bool,
@@ -304,8 +303,9 @@ impl VolumeController {
     fn start_step(&self, member: &Member, step: Step) -> Duration {
         let members = match step {
             Step::UpdateStandby => {
-                self.companions(member, |facts| facts.standby_interval.is_some())
+                self.copied_with(member, |facts| facts.standby_interval.is_some())
             }
+            Step::TakeOver => self.cluster.group(member),
             _ => vec![member.clone()],
         };
         let (task, member) = (
@@ -373,6 +373,9 @@ impl VolumeController {
         if all == claim.status.conditions {
             return Ok(());
         }
+        if let Err(error) = self.cluster.standby_interval(member) {
+            (self.cluster.events).warning(member.reference(), "StandbyFailed", error.to_string());
+        }
         let metadata = &claim.metadata;
         let patch = model!(core_v1::PersistentVolumeClaim, {
             "metadata": {"resourceVersion": metadata.resource_version},
@@ -432,7 +435,7 @@ impl Reconciler<String> for VolumeController {
         };
         let backup = match plan_backup(&facts) {
             Next::Now(()) => {
-                let members = self.companions(&member, |facts| facts.backup_interval.is_some());
+                let members = self.copied_with(&member, |facts| facts.backup_interval.is_some());
                 self.spawn(
                     (name, Lane::Backup, None),
                     &names(&members),

@@ -35,6 +35,9 @@ impl CopyError {
             CopyError::Waiting(_) | CopyError::Unreachable { .. } => true,
             CopyError::Api(CallError::Refused(e)) => matches!(e.0.code, 409 | 429 | 500..),
             CopyError::Api(_) => true,
+            CopyError::Repository(kontiki_restic::Error::Storage(e)) => {
+                e.kind() == io::ErrorKind::HostUnreachable
+            }
             _ => false,
         }
     }

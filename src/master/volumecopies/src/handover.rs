@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{Reason, model};
-use kontiki_cluster::volume_copies::Arrival;
+use kontiki_cluster::volume_copies::{Arrival, VolumeCopies};
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::{CallError, DeleteOptions, ListParams};
 use kontiki_restic::Id;
@@ -55,7 +55,7 @@ impl Cluster {
     pub(crate) async fn hold(&self, member: &Member, operation: &str) -> Result<()> {
         let hold = |record: &mut VolumeRecord| {
             record.hold = Some(operation.to_owned());
-            record.copies.held_for.clone_from(&record.hold);
+            record.copies.companions = self.companions(member);
             (record.node == member.node() && record.copies.arrival.is_none()).ok_or_else(changed)
         };
         self.update(member.name(), hold).await
@@ -97,7 +97,7 @@ impl Cluster {
             Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
             Err(CallError::Refused(e)) if e.reason() == Reason::TooManyRequests => {
                 Err(CopyError::Waiting(format!(
-                    "a PodDisruptionBudget does not allow the eviction of {} now; force overrides it",
+                    "a PodDisruptionBudget does not allow the eviction of {} now",
                     metadata.name
                 )))
             }
@@ -168,6 +168,11 @@ impl Cluster {
             copies.former_nodes.remove(new.node);
             copies.former_nodes.retain(|node| self.node(node).is_some());
             (copies.standby, copies.standby_problem) = (None, None);
+            // The cause may have stayed behind.
+            copies
+                .backup_problem
+                .iter_mut()
+                .for_each(|problem| problem.attempts = 0);
             copies.last_operation = Some(new.operation.to_owned());
             Ok(())
         };
@@ -237,31 +242,76 @@ impl Cluster {
         self.update(member.name(), fall_back).await
     }
 
-    /// Makes the standby the volume. `operation` is the uid of a VolumeRestore that asks for it.
+    pub(crate) async fn clean(
+        &self,
+        volume: &str,
+        node: &str,
+        copies: &VolumeCopies,
+    ) -> Result<()> {
+        let job = Job::Clean {
+            volume: volume.to_owned(),
+            keeps_standby: copies.standby.as_ref().is_some_and(|s| s.node == node),
+            retires_directory: copies.former_nodes.contains(node),
+        };
+        self.storage
+            .node(node)
+            .run(job, &Reporter::default())
+            .await
+            .map(drop)
+    }
+
+    pub(crate) async fn require_data(&self, member: &Member) -> Result<()> {
+        let inspection = self
+            .storage
+            .node(member.node())
+            .inspect(member.name())
+            .await?;
+        let missing = || CopyError::Waiting("its node does not have the volume".into());
+        inspection.has_data.ok_or_else(missing)
+    }
+
+    /// Retires the copies on a node that a volume no longer needs.
+    pub(crate) async fn clean_node(&self, member: &Member, node: &str) -> Result<()> {
+        self.require_data(member).await?;
+        self.clean(member.name(), node, &member.copies()).await?;
+        let own = std::slice::from_ref(member);
+        (self.update_copies(own, |copies| _ = copies.former_nodes.remove(node))).await
+    }
+
+    /// Makes the standby the volume. Those of its `group` that have their standbys on that node go
+    /// along, as their pod needs them of one moment. `operation` is the uid of a VolumeRestore.
     pub(crate) async fn take_over(
         &self,
         member: &Member,
+        group: &[Member],
         operation: Option<&str>,
         reporter: &Reporter,
     ) -> Result<()> {
-        let members = std::slice::from_ref(member);
         let none = || CopyError::Refused("the volume has no complete standby".into());
-        let standby = member.copies().standby.filter(|s| s.time.is_some());
-        let target = self.storage.node(&standby.ok_or_else(none)?.node);
+        let standby_node = |m: &Member| Some(m.copies().standby.filter(|s| s.time.is_some())?.node);
+        let target = self.storage.node(&standby_node(member).ok_or_else(none)?);
         reporter.update(|status| status.node = Some(target.name.clone()));
-        let copy = standby::prepare(&target, members, reporter).await?[0];
-        let Some((tree, time)) = copy.and_then(|copy| Some((copy.tree, copy.time?))) else {
-            self.update_copies(members, |copies| copies.standby = None)
-                .await?;
-            return Err(none());
-        };
+        let mut members = group.to_vec();
+        members.retain(|m| {
+            m.name() != member.name() && standby_node(m).as_ref() == Some(&target.name)
+        });
+        // It is switched last, so that an interrupted takeover is repeated.
+        members.push(member.clone());
+        let mut copies = Vec::new();
+        for (member, copy) in members
+            .iter()
+            .zip(standby::prepare(&target, &members, reporter).await?)
+        {
+            let Some(copy) = copy.and_then(|copy| Some((copy.tree, copy.time?))) else {
+                (self.update_copies(std::slice::from_ref(member), |c| c.standby = None)).await?;
+                return Err(none());
+            };
+            copies.push(copy);
+        }
         let (old, operation) = (member.node(), operation.unwrap_or(TAKEOVER));
-        let ending = match self.node_state(old) {
-            NodeState::Up => Ending::Delete,
-            _ => Ending::Force,
-        };
+        let state = self.node_state(old);
         // The node may have returned, or found its disk.
-        let is_lost = match self.node_state(old) {
+        let is_lost = match state {
             _ if operation != TAKEOVER => true,
             NodeState::Up => {
                 !self
@@ -276,21 +326,33 @@ impl Cluster {
         if !is_lost {
             return Err(changed());
         }
-        self.hold(member, operation).await?;
-        self.end_pods(members, ending).await?;
-        let new = NewDirectory {
-            node: &target.name,
-            tree,
-            is_restored: false,
-            operation,
+        for member in &members {
+            self.hold(member, operation).await?;
+        }
+        let ending = if state == NodeState::Up {
+            Ending::Delete
+        } else {
+            Ending::Force
         };
-        self.switch(member, &new, false).await?;
-        let message = format!(
-            "the standby on {} has replaced the volume on {old}. It has the data of {time}, {} s ago; later writes are lost. If {old} has them, it keeps them for a day after its return",
-            target.name,
-            self.now().duration_since(time).as_secs().max(0),
-        );
-        (self.events).warning(member.reference(), "StandbyTookOver", message);
-        self.arrive(member.name(), reporter).await
+        self.end_pods(&members, ending).await?;
+        for (member, (tree, time)) in members.iter().zip(copies) {
+            let new = NewDirectory {
+                node: &target.name,
+                tree,
+                is_restored: false,
+                operation,
+            };
+            self.switch(member, &new, false).await?;
+            let message = format!(
+                "the standby on {} has replaced the volume on {old}. It has the data of {time}, {} s ago; later writes are lost. If {old} has them, it keeps them for a day after its return",
+                target.name,
+                self.now().duration_since(time).as_secs().max(0),
+            );
+            (self.events).warning(member.reference(), "StandbyTookOver", message);
+        }
+        for member in &members {
+            self.arrive(member.name(), reporter).await?;
+        }
+        Ok(())
     }
 }

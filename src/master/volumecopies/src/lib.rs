@@ -24,6 +24,7 @@ mod operations;
 mod placement;
 mod planner;
 mod progress;
+mod relocation;
 mod repositories;
 mod restore;
 #[cfg(test)]
@@ -37,6 +38,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, Clock, Tasks};
+use kontiki_cluster::machines;
 use kontiki_cluster::volume_operations::{volume_backups, volume_moves, volume_restores};
 use kontiki_reconcile::{
     Api, Client, EventRecorder, ListParams, Selection, SharedInformerFactory, WorkQueue,
@@ -67,7 +69,12 @@ pub fn start(
     let (api, informers, group) = (api.clone(), informers.clone(), tasks.clone());
     tasks.spawn_until_cancelled("volume copies", async move {
         let mut backoff = Backoff::new(DEFINITION_DELAYS.0, DEFINITION_DELAYS.1);
-        for resource in [volume_backups(), volume_moves(), volume_restores()] {
+        for resource in [
+            volume_backups(),
+            volume_moves(),
+            volume_restores(),
+            machines(),
+        ] {
             let one = || ListParams {
                 limit: 1,
                 ..ListParams::default()
@@ -79,7 +86,6 @@ pub fn start(
         let (client, queue) = (Client::new(api, COMPONENT), WorkQueue::default());
         let (all, token) = (Selection::default, group.token());
         let cluster = Arc::new(Cluster {
-            storage,
             events: EventRecorder::start(&group, client.clone(), COMPONENT, "", clock.clone()),
             client,
             clock,
@@ -90,10 +96,12 @@ pub fn start(
             backups: informers.get(volume_backups(), all(), token),
             moves: informers.get(volume_moves(), all(), token),
             restores: informers.get(volume_restores(), all(), token),
+            machines: informers.get(machines(), all(), token),
             locks: locks::VolumeLocks::new(queue.clone()),
             transfers: Semaphore::new(TRANSFERS_MAX),
             successors: Default::default(),
-            bandwidth: Default::default(),
+            bandwidth: bandwidth::Bandwidth::new(storage.config.clone()),
+            storage,
             tasks: group.clone(),
         });
         tokio::join!(
@@ -105,8 +113,10 @@ pub fn start(
             cluster.backups.wait_for_sync(),
             cluster.moves.wait_for_sync(),
             cluster.restores.wait_for_sync(),
+            cluster.machines.wait_for_sync(),
         );
         operations::start(&cluster);
+        relocation::start(&cluster);
         controller::start(&cluster, &queue);
         loop {
             sleep(SWEEP_INTERVAL).await;

@@ -1,8 +1,10 @@
 //! Runs a VolumeMove.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_cluster::volume_operations::VolumeMove;
+use kontiki_reconcile::pod::Pod;
 use kontiki_volumejobs::protocol::Moment;
 use tokio::time::Instant;
 
@@ -26,7 +28,7 @@ impl Cluster {
     ) -> Result<String> {
         let (spec, uid) = (&request.spec, &request.metadata.uid);
         let find = || self.member_of_claim(&request.metadata.namespace, &spec.claim);
-        let locked = names(&self.moved_with(&find()?, uid));
+        let locked = names(&self.group(&find()?));
         reporter.step("waiting for another copy of the volume");
         let _guard = self.locks.lock(Lane::Placement, &locked).await;
         let member = find()?;
@@ -53,7 +55,7 @@ impl Cluster {
                 )));
             }
         }
-        let mut members = self.moved_with(&member, uid);
+        let mut members = self.group(&member);
         if names(&members) != locked {
             return Err(CopyError::Waiting("its pods have changed".into()));
         }
@@ -73,6 +75,23 @@ impl Cluster {
                 "no controller would replace the pod {}; delete it, or force the move",
                 pod.metadata.name
             )));
+        }
+        // An eviction can fail a Job for good. A drain of the node would evict it too.
+        let is_of_job = |pod: &&Arc<Pod>| {
+            pod.metadata
+                .controller()
+                .is_some_and(|owner| owner.kind == "Job")
+        };
+        if let Some(pod) = pods
+            .iter()
+            .find(is_of_job)
+            .filter(|pod| !pod.node_name.is_empty() && !spec.force && spec.from_node.is_none())
+        {
+            let why = format!(
+                "waiting until the pod {} of a Job has ended",
+                pod.metadata.name
+            );
+            return Err(CopyError::Waiting(why));
         }
         let target = self.move_target(request, &members, reporter).await?;
         reporter.update(|status| status.node = Some(target.clone()));
@@ -110,22 +129,15 @@ impl Cluster {
         }
         let seconds = stopped.elapsed().as_secs_f64().ceil() as u64;
         reporter.update(|status| status.stopped_seconds = Some(seconds));
-        Ok(format!("the volume has moved from {source} to {target}"))
-    }
-
-    /// The group of a volume, with those that an earlier attempt has held when it ended their pod.
-    fn moved_with(&self, member: &Member, operation: &str) -> Vec<Member> {
-        let claims = self.claims.in_namespace(&member.claim.metadata.namespace);
-        let held = claims
+        reporter.step("retiring the old copy");
+        for moved in members
             .iter()
-            .filter_map(|c| self.member_of_volume(&c.spec.volume_name));
-        let held = held.filter(|other| {
-            other.node() == member.node() && other.copies().held_for.as_deref() == Some(operation)
-        });
-        let mut all = Vec::from_iter(self.group(member).into_iter().chain(held));
-        all.sort_by(|a, b| a.name().cmp(b.name()));
-        all.dedup_by(|a, b| a.name() == b.name());
-        all
+            .filter_map(|m| self.member_of_volume(m.name()))
+        {
+            // The planner tries again.
+            let _ = self.clean_node(&moved, source).await;
+        }
+        Ok(format!("the volume has moved from {source} to {target}"))
     }
 
     async fn try_ending(&self, members: &[Member], ending: Ending) -> Result<()> {
@@ -147,6 +159,9 @@ impl Cluster {
     ) -> Result<String> {
         let candidates = self.candidates_for(members);
         if let Some(node) = &request.spec.node {
+            if self.node_state(node) == NodeState::Down {
+                return Err(CopyError::Waiting(format!("the node {node} is not ready")));
+            }
             return candidates.require(node).map(|()| node.clone());
         }
         // An earlier attempt has left a copy there, or has moved other volumes of the pods.

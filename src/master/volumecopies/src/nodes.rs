@@ -51,7 +51,7 @@ pub trait KubeletChannel: Send {
 pub(crate) enum Access<'a> {
     Read,
     /// It also adds packs and indexes, perhaps at a limited number of bytes per second.
-    Append(Option<(&'a Bandwidth, u64)>),
+    Append(Option<&'a Bandwidth>),
 }
 
 /// The connections of one operation to one node.
@@ -208,7 +208,11 @@ impl NodeClient {
                 Some(Err(error)) => error,
                 None => return Err(io::Error::other("the operation was cancelled")),
             };
-            Err(io::Error::other(error_chain(&error)))
+            let kind = match error.is_transient() {
+                true => io::ErrorKind::HostUnreachable,
+                false => io::ErrorKind::Other,
+            };
+            Err(io::Error::new(kind, error_chain(&error)))
         }))
     }
 
@@ -268,16 +272,22 @@ impl NodeClient {
                         .get(volume)
                         .ok_or_else(|| self.unexpected())?
                         .clone();
-                    if let Access::Append(Some((bandwidth, limit))) = access {
-                        bandwidth.spend(sent.len(), limit).await;
+                    if let Access::Append(Some(bandwidth)) = access {
+                        bandwidth.spend(sent.len()).await;
                     }
                     let may_append = matches!(access, Access::Append(_));
                     let done =
                         spawn_blocking(move || execute(&*backend, may_append, operation, sent));
                     let done = done.await.map_err(|e| self.unreachable(e.into()))?;
                     // The storage has failed, and not the node that would repeat its message.
-                    if let StorageAnswer::Failed(why) = done.0 {
-                        return Err(kontiki_restic::Error::Storage(io::Error::other(why)).into());
+                    match done.0 {
+                        StorageAnswer::Unreachable(why) => return Err(CopyError::Waiting(why)),
+                        StorageAnswer::Failed(why) => {
+                            return Err(
+                                kontiki_restic::Error::Storage(io::Error::other(why)).into()
+                            );
+                        }
+                        _ => {}
                     }
                     (answer, content) = (Some((call, done.0)), done.1);
                 }

@@ -147,7 +147,9 @@ impl Cluster {
             if !error.is_transient() && (!is_refusal || refusals >= REFUSALS_MAX) {
                 return Err(error);
             }
-            reporter.set(PENDING, error.message());
+            if !is_refusal {
+                reporter.set(PENDING, error.message());
+            }
             sleep(backoff.next_delay()).await;
         }
     }

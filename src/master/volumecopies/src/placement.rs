@@ -89,8 +89,10 @@ impl Cluster {
     /// The nodes that can store files.
     pub(crate) fn storage_candidates(&self) -> Candidates {
         let nodes = self.storage.nodes.list().into_iter();
-        let fit =
-            |node: &NodeView| has_volumes(node).ok_or_else(|| "node(s) were not ready".into());
+        let fit = |node: &NodeView| match self.is_leaving(&node.metadata.name) {
+            true => Err("node(s) were being removed".into()),
+            false => has_volumes(node).ok_or_else(|| "node(s) were not ready".into()),
+        };
         let mut all = Vec::from_iter(nodes.map(|node| (node.metadata.name.clone(), fit(&node))));
         all.sort();
         Candidates(all)

@@ -39,7 +39,11 @@ pub(crate) struct VolumeFacts<'a> {
     /// Whether a move or a restore of it has not ended.
     pub(crate) has_operation: bool,
     pub(crate) is_standby_up: bool,
+    /// Whether its pods have other volumes than its record lists.
+    pub(crate) has_new_companions: bool,
     pub(crate) is_fallback_up: bool,
+    /// When the last of the nodes that its copies need has become ready.
+    pub(crate) nodes_ready_since: Option<Timestamp>,
     /// A node that is up and has a copy which the record no longer needs.
     pub(crate) node_to_clean: Option<String>,
     pub(crate) standby_interval: Option<Duration>,
@@ -63,6 +67,7 @@ pub(crate) enum Step {
     Recover,
     /// Record that this cluster has found the data.
     Confirm,
+    RecordCompanions,
     Clean(String),
     UpdateStandby,
     ForgetStandby,
@@ -92,6 +97,9 @@ impl VolumeFacts<'_> {
     }
 
     fn retry<T>(&self, problem: &CopyProblem, delays: (Duration, Duration), step: T) -> Next<T> {
+        if (self.nodes_ready_since).is_some_and(|since| problem.time < since && since <= self.now) {
+            return Next::Now(step);
+        }
         let factor = 2_u32.saturating_pow(problem.attempts.saturating_sub(1));
         self.after(
             problem.time,
@@ -138,6 +146,9 @@ pub(crate) fn plan_placement(facts: &VolumeFacts<'_>) -> Next<Step> {
     if !facts.is_confirmed {
         return Next::Now(Step::Confirm);
     }
+    if facts.has_new_companions {
+        return Next::Now(Step::RecordCompanions);
+    }
     if let Some(node) = facts
         .node_to_clean
         .as_ref()
@@ -167,5 +178,92 @@ pub(crate) fn plan_backup(facts: &VolumeFacts<'_>) -> Next<()> {
         (None, Some(_)) if !facts.is_backup_in_place => Next::Now(()),
         (None, Some(last)) => facts.after(last.time, interval, ()),
         (None, None) => facts.after(facts.created, FIRST_BACKUP_AGE.min(interval), ()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_cluster::volume_copies::{LastBackup, Standby};
+
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_mins(1);
+
+    fn at(minute: i64) -> Timestamp {
+        Timestamp::from_second(minute * 60).expect("a time")
+    }
+
+    fn healthy(copies: &VolumeCopies) -> VolumeFacts<'_> {
+        VolumeFacts {
+            now: at(100),
+            created: at(98),
+            copies,
+            is_confirmed: true,
+            node: NodeState::Up,
+            has_directory: Some(true),
+            is_used: true,
+            is_held: false,
+            is_held_for_restore: false,
+            has_operation: false,
+            is_standby_up: true,
+            has_new_companions: false,
+            is_fallback_up: false,
+            nodes_ready_since: Some(at(0)),
+            node_to_clean: None,
+            standby_interval: Some(MINUTE),
+            backup_interval: Some(60 * MINUTE),
+            is_backup_in_place: true,
+        }
+    }
+
+    #[test]
+    fn a_standby_takes_over_only_from_a_node_that_cannot_write() {
+        let (node, time) = ("b".to_owned(), Some(at(100)));
+        let copies = VolumeCopies {
+            standby: Some(Standby { node, time }),
+            ..VolumeCopies::default()
+        };
+        for (node, has_directory, want) in [
+            (NodeState::Up, true, Next::Now(Step::Clean("c".into()))),
+            (NodeState::Up, false, Next::Now(Step::TakeOver)),
+            (NodeState::Fenced, true, Next::Now(Step::TakeOver)),
+            (NodeState::Down, true, Next::Nothing),
+            (NodeState::Gone, true, Next::Nothing),
+        ] {
+            let facts = VolumeFacts {
+                node,
+                has_directory: Some(has_directory),
+                node_to_clean: Some("c".into()),
+                ..healthy(&copies)
+            };
+            assert_eq!(plan_placement(&facts), want, "{node:?}");
+        }
+    }
+
+    #[test]
+    fn backups_follow_the_interval_and_back_off_until_a_node_returns() {
+        let mut copies = VolumeCopies::default();
+        assert_eq!(plan_backup(&healthy(&copies)), Next::After(3 * MINUTE));
+        for (minute, want) in [
+            (90, Next::After(50 * MINUTE)),
+            (40, Next::Now(())),
+            (999, Next::Now(())),
+        ] {
+            copies.backup = Some(LastBackup {
+                id: String::new(),
+                time: at(minute),
+                repository: String::new(),
+            });
+            assert_eq!(plan_backup(&healthy(&copies)), want, "{minute}");
+        }
+        copies.backup_problem = Some(CopyProblem {
+            time: at(99),
+            message: String::new(),
+            attempts: 4,
+        });
+        let mut facts = healthy(&copies);
+        assert_eq!(plan_backup(&facts), Next::After(3 * MINUTE));
+        facts.nodes_ready_since = Some(at(100));
+        assert_eq!(plan_backup(&facts), Next::Now(()));
     }
 }

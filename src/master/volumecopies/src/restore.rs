@@ -20,7 +20,7 @@ use kontiki_volumejobs::protocol::Job;
 use tokio::time::{Instant, sleep};
 
 use crate::catalog::{Catalog, FoundBackup, tag};
-use crate::cluster::{Cluster, Member, VolumeRecord};
+use crate::cluster::{Cluster, Member, VolumeRecord, names};
 use crate::error::{CopyError, Result};
 use crate::handover::{Ending, NewDirectory};
 use crate::locks::Lane;
@@ -108,12 +108,11 @@ impl Cluster {
             self.check_overwrite(request, &member).await?;
         }
         if spec.from_standby {
-            let _guard = self
-                .locks
-                .lock(Lane::Placement, &[find()?.name().into()])
-                .await;
+            let locked = names(&self.group(&find()?));
+            let _guard = self.locks.lock(Lane::Placement, &locked).await;
             reporter.step("the standby takes over");
-            self.take_over(&find()?, Some(uid), reporter).await?;
+            self.take_over(&find()?, &self.group(&find()?), Some(uid), reporter)
+                .await?;
             return Ok(format!("the standby on {} has taken over", find()?.node()));
         }
         let token = self.tasks.token().child_token();
@@ -148,7 +147,6 @@ impl Cluster {
             .run_with(job, (&backends, Access::Read), reporter)
             .await?;
 
-        reporter.step("stopping the pods");
         let (members, old) = ([member.clone()], member.node());
         self.hold(&member, uid).await?;
         // The disk may have come back meanwhile.
@@ -157,6 +155,7 @@ impl Cluster {
         // A pod that waits for the data on that node can stay.
         if old != node || target.inspect(member.name()).await?.is_mounted {
             let ending = if is_up { Ending::Delete } else { Ending::Force };
+            reporter.step("stopping its pods, if it has any");
             self.end_pods(&members, ending).await?;
         }
         let new = NewDirectory {
@@ -186,12 +185,18 @@ impl Cluster {
             self.member_of_claim(namespace, spec.from_claim.as_ref().unwrap_or(&spec.claim));
         let last = source.ok().and_then(|member| member.copies().backup);
         let catalog = self.storage.catalog(token).await;
-        let backup = choose(
+        let chosen = choose(
             &catalog,
             (namespace, &spec),
             last.as_ref(),
             &self.storage.cluster,
-        )?;
+        );
+        let backup = chosen.map_err(|error| {
+            match catalog.is_incomplete_for_now && spec.backup.is_some() {
+                true => CopyError::Waiting(error.message()),
+                false => error,
+            }
+        })?;
         reporter.update(|status| status.backup = Some(backup.id.short()));
         Ok(backup.clone())
     }
@@ -323,7 +328,28 @@ impl Cluster {
         let mut pods = self.pods.in_namespace(&claim.metadata.namespace);
         pods.retain(|pod| !pod.is_terminated() && pod.uses_pvc(&claim.metadata));
         let mut candidates = self.candidates(&pods, &[claim.class()]);
+        let mates = pods.iter().flat_map(|pod| pod.pvc_names());
+        let mates = mates.flat_map(|name| self.member_of_claim(&claim.metadata.namespace, name));
+        let recorded = member
+            .into_iter()
+            .flat_map(|member| self.companions(member));
+        let mut mates =
+            Vec::from_iter(mates.chain(recorded.filter_map(|v| self.member_of_volume(&v))));
+        mates.retain(|mate| {
+            mate.claim.metadata.uid != claim.metadata.uid
+                && self.node_state(mate.node()) == NodeState::Up
+        });
         if let Some(named) = named {
+            if self.node_state(named) == NodeState::Down {
+                return Err(CopyError::Waiting(format!("the node {named} is not ready")));
+            }
+            if let Some(mate) = mates.iter().find(|mate| mate.node() != named) {
+                return refused(format!(
+                    "its pod also uses the claim {} on {}; restore it there, and then move both",
+                    mate.claim.metadata.name,
+                    mate.node()
+                ));
+            }
             // Its future pod may tolerate what keeps others away.
             let candidates = if pods.is_empty() {
                 self.storage_candidates()
@@ -333,9 +359,7 @@ impl Cluster {
             return candidates.require(named).map(|()| named.to_owned());
         }
         let origin = member.map_or(&*backup.snapshot.hostname, Member::node);
-        let mates = pods.iter().flat_map(|pod| pod.pvc_names());
-        let mates = mates.flat_map(|name| self.member_of_claim(&claim.metadata.namespace, name));
-        let mut wishes = Vec::from_iter(mates.map(|mate| mate.node().to_owned()));
+        let mut wishes = Vec::from_iter(mates.iter().map(|mate| mate.node().to_owned()));
         wishes.push(origin.to_owned());
         let successors = self.successors.lock().clone();
         wishes.extend(successors.get(origin).cloned());
@@ -439,7 +463,7 @@ impl Cluster {
         let request = model!("VolumeRestore", {
             "apiVersion": kontiki_cluster::API_VERSION, "kind": "VolumeRestore",
             "metadata": {"name": name},
-            "spec": {"claim": claim.name, "backup": backup.id.to_string()},
+            "spec": {"claim": claim.name, "backup": backup.id.to_string(), "node": member.node()},
         });
         match self
             .client

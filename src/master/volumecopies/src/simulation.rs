@@ -26,7 +26,7 @@ use kontiki_json::{Value, json};
 use kontiki_pki::EncryptionKey;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Selection, Verb};
-use kontiki_volumejobs::VolumeJobs;
+use kontiki_volumejobs::{Layout, VolumeJobs};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -101,6 +101,18 @@ impl RecoveryKeySource for EncryptionKey {
     }
 }
 
+pub(crate) fn config() -> BackupConfig {
+    BackupConfig {
+        interval: None,
+        retention: 2,
+        destination: "/nowhere".into(),
+        bucket: Default::default(),
+        disk_percent: 20,
+        bandwidth: 0,
+        deleted_retention: Duration::ZERO,
+    }
+}
+
 struct World {
     seed: u64,
     _disks: tempfile::TempDir,
@@ -168,18 +180,9 @@ impl World {
     async fn elect(&mut self) {
         std::mem::take(&mut self.leader).stop().await;
         let informers = self.api.informers(&self.leader);
-        let config = BackupConfig {
-            interval: None,
-            retention: 2,
-            destination: "/nowhere".into(),
-            bucket: Default::default(),
-            disk_percent: 20,
-            bandwidth: 0,
-            deleted_retention: Duration::ZERO,
-        };
         let storage = Arc::new(BackupStorage {
             cluster: self.cluster.into(),
-            config: watch::channel(config).1,
+            config: watch::channel(config()).1,
             keys: Box::new(EncryptionKey::from([1; 32])),
             kubelets: Arc::new(self.network.clone()),
             nodes: informers.get(known::nodes(), Selection::default(), self.leader.token()),
@@ -313,28 +316,21 @@ impl World {
         }
     }
 
-    /// Asks for an operation, and again if it fails, as it may once. Returns its status.
-    async fn request(&mut self, resource: &'static Resource, spec: Value) -> Value {
-        for _ in 0..2 {
-            let name = format!("request-{}", self.api.objects(resource).len());
-            let object = json!({"metadata": {"namespace": "shop", "name": name}, "spec": spec});
-            self.api.put(resource, object);
-            let status = |world: &World| {
-                world
-                    .api
-                    .object(resource, "shop", &name)
-                    .expect("it exists")["status"]
-                    .clone()
-            };
-            let has_ended = |world: &World| !status(world)["completionTime"].is_null();
-            self.until("the operation ends", has_ended).await;
-            if status(self)["phase"] == "Succeeded" {
-                return status(self);
-            }
-            self.until("the node returns", |world| world.outage.is_none())
-                .await;
-        }
-        panic!("it has failed twice: {}", self.context());
+    /// Asks for an operation, which no fault may make fail.
+    async fn request(&mut self, resource: &'static Resource, spec: Value) {
+        let name = format!("request-{}", self.api.objects(resource).len());
+        let object = json!({"metadata": {"namespace": "shop", "name": name}, "spec": spec});
+        self.api.put(resource, object);
+        let status = |world: &World| {
+            world
+                .api
+                .object(resource, "shop", &name)
+                .expect("it exists")["status"]
+                .clone()
+        };
+        let has_ended = |world: &World| !status(world)["completionTime"].is_null();
+        self.until("the operation ends", has_ended).await;
+        assert_eq!(status(self)["phase"], "Succeeded", "{}", self.context());
     }
 
     fn copies(&self) -> [VolumeCopies; 2] {
@@ -388,6 +384,10 @@ async fn for_each_seed(scenario: impl AsyncFn(u64) -> World) {
     .await;
 }
 
+fn has_standby(copies: &VolumeCopies) -> bool {
+    copies.standby.as_ref().is_some_and(|s| s.time.is_some())
+}
+
 fn move_to(node: &str) -> Value {
     json!({"claim": VOLUMES[0], "node": node, "force": true})
 }
@@ -410,7 +410,6 @@ async fn a_move_loses_no_row_and_keeps_the_old_copy() {
 async fn a_standby_takes_over_and_the_node_that_returns_overwrites_nothing() {
     for_each_seed(async |seed| {
         let mut world = World::start(seed, json!({"standbyInterval": "1s"})).await;
-        let has_standby = |c: &VolumeCopies| c.standby.as_ref().is_some_and(|s| s.time.is_some());
         world
             .until("there is a standby", |w| w.copies().iter().all(has_standby))
             .await;
@@ -456,8 +455,7 @@ async fn a_restored_cluster_gets_its_volumes_from_their_backups() {
         }
         (world.cluster, world.may_go_back_to) = ("second", Some(saved));
         world.elect().await;
-        // A backup that cannot be read fails a restore, which is then for the administrator.
-        if seed % 8 == 4 {
+        if seed % 8 >= 4 {
             world.schedule_fault(90, None);
         }
         let lost = world.written;
@@ -468,6 +466,44 @@ async fn a_restored_cluster_gets_its_volumes_from_their_backups() {
         world
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_volumes_of_a_pod_go_to_their_standbys_if_one_is_lost() {
+    let mut world = World::start(0, json!({"standbyInterval": "1s"})).await;
+    world
+        .until("there is a standby", |w| w.copies().iter().all(has_standby))
+        .await;
+    std::fs::remove_dir_all(world.nodes[0].machine.root.join(VOLUMES[0])).expect("removed");
+    world.may_go_back_to = Some(0);
+    world
+        .until("the pod runs elsewhere", |world| world.written.1 != 0)
+        .await;
+    world.settle().await;
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_leave_a_machine_that_is_being_removed() {
+    let mut world = World::start(0, json!({})).await;
+    world
+        .request(volume_backups(), json!({"claim": VOLUMES[0]}))
+        .await;
+    let [copies, _] = world.copies();
+    let name = copies.backup_node.expect("a node has them");
+    let machine = json!({"metadata": {"name": name, "deletionTimestamp": "2027-01-01T00:00:00Z",
+        "annotations": {kontiki_cluster::REMOVE_ANNOTATION: "true"}}});
+    world.api.put(kontiki_cluster::machines(), machine);
+    let node = world.nodes.iter().find(|node| node.machine.name == name);
+    let layout = Layout(node.expect("it exists").machine.root.clone());
+    world
+        .until("they have left", |_| layout.repositories().next().is_none())
+        .await;
+    let restore = json!({"claim": VOLUMES[0], "overwrite": VOLUMES[0]});
+    std::fs::remove_dir_all(world.nodes[0].machine.root.join(VOLUMES[1])).expect("removed");
+    world.request(volume_restores(), restore).await;
+    assert!(rows(&world.nodes[0].machine.root.join(VOLUMES[0])) > 3);
+    world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -48,6 +48,8 @@ impl Cluster {
             self.storage.node(target),
         );
         let bases = prepare(&target, members, reporter).await?;
+        let step = reporter.status().message;
+        reporter.step(format!("{step}: sending"));
         let key = MasterKey::from(rand::random::<[u8; 64]>());
         let volumes = members.iter().zip(bases).map(|(member, base)| SentVolume {
             volume: member.name().to_owned(),
@@ -88,6 +90,7 @@ impl Cluster {
             differences: differences.collect(),
             is_urgent,
         };
+        reporter.step(format!("{step}: writing and verifying"));
         target.run(job, reporter).await?;
         if moment_wanted == Moment::Frozen {
             let node = target.name.clone();

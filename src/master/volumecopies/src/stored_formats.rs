@@ -45,7 +45,7 @@ fn a_backup_of_0_3_is_restored_with_the_recovery_key() {
 
 #[test]
 fn the_record_of_0_3_is_read_whole() {
-    let text = r#"{"cluster":"c1","backup":{"id":"0a1b2c3d","time":"2027-01-09T00:00:00Z","repository":"r"},"backupProblem":{"time":"2027-01-09T01:00:00Z","message":"m","attempts":2},"backupNode":"b","standby":{"node":"b","time":null},"arrival":{"tree":"00","isRestored":false,"fallback":"c"},"formerNodes":["c"],"heldFor":"u","lastOperation":"u"}"#;
+    let text = r#"{"cluster":"c1","backup":{"id":"0a1b2c3d","time":"2027-01-09T00:00:00Z","repository":"r"},"backupProblem":{"time":"2027-01-09T01:00:00Z","message":"m","attempts":2},"backupNode":"b","standby":{"node":"b","time":null},"arrival":{"tree":"00","isRestored":false,"fallback":"c"},"formerNodes":["c"],"companions":["pvc-2"],"lastOperation":"u"}"#;
     let volume = ObjectMeta {
         annotations: [(COPIES_ANNOTATION.to_owned(), text.to_owned())]
             .into_iter()

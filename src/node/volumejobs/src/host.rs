@@ -41,6 +41,8 @@ pub trait VolumeHost: Send + Sync + 'static {
     fn has_data(&self, volume: &str) -> bool;
     /// Whether a pod has a volume, also one that was deleted by force.
     fn is_mounted(&self, volume: &str) -> bool;
+    /// Whether the pods of the node have lately waited much for the CPU or for disks.
+    fn are_pods_stalled(&self) -> bool;
     /// Runs the hooks of the pods of these claims. Returns whether there were any.
     fn run_hooks(&self, claims: &[ClaimName], phase: HookPhase) -> Result<bool, JobError>;
     /// Runs `work` while the pods of these claims are frozen. It gets the time by which it has to

@@ -95,6 +95,8 @@ pub enum StorageAnswer {
     Done,
     Files(Vec<(Id, u64)>),
     NotFound,
+    /// The machine with the files does not answer.
+    Unreachable(String),
     Failed(String),
 }
 

@@ -190,7 +190,7 @@ impl<'a> Receiver<'a> {
             let options = ApplyOptions {
                 base: None,
                 consumes_packs: false,
-                priority: Priority::Background,
+                priority: Priority::Normal,
                 progress: self.progress,
             };
             apply(&directory, source, &manifest, options)?;

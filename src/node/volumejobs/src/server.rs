@@ -14,6 +14,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::DropGuard;
 
 use crate::backups::StoredFiles;
 use crate::error::JobError;
@@ -30,6 +31,9 @@ use crate::storage::{Answered, RemoteBackend};
 const POLL_TIME: Duration = Duration::from_secs(1);
 /// A job is cancelled when the leader has not asked for it for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// Freed memory is returned this long after a request, and again when the threads for blocking
+/// work have ended. The allocator of an idle process would keep it.
+const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 /// Further jobs are refused.
 const JOBS_MAX: usize = 256;
 
@@ -58,6 +62,8 @@ pub struct VolumeJobs {
     layout: Layout,
     stored: StoredFiles,
     jobs: Mutex<HashMap<u64, Arc<RunningJob>>>,
+    /// Of the task that returns memory after the last request.
+    release: Mutex<Option<DropGuard>>,
     tasks: Tasks,
 }
 
@@ -152,6 +158,7 @@ impl VolumeJobs {
             stored: StoredFiles::new(layout.clone()),
             layout,
             jobs: Mutex::default(),
+            release: Mutex::default(),
             tasks: tasks.clone(),
         })
     }
@@ -177,7 +184,21 @@ impl VolumeJobs {
                 }
             }
         };
+        self.release_memory_later();
         protocol::encode(&reply, &content)
+    }
+
+    fn release_memory_later(&self) {
+        let token = CancellationToken::new();
+        *self.release.lock() = Some(token.clone().drop_guard());
+        let release = token.run_until_cancelled_owned(async {
+            for delay in RELEASE_DELAYS {
+                sleep(delay).await;
+                mimalloc::collect(true);
+            }
+        });
+        (self.tasks)
+            .spawn_transient_until_cancelled("volume job memory", async { _ = release.await });
     }
 
     fn answer(&self, request: Request, content: Bytes) -> Result<(Reply, Bytes), JobError> {
@@ -201,7 +222,9 @@ impl VolumeJobs {
             }
             Request::ListRepositories => Reply::Repositories(self.layout.repositories().collect()),
             Request::RemoveRepository { repository } => {
-                (self.stored.remove_repository(&repository)).map(|()| Reply::Done)?
+                self.stored.remove_repository(&repository)?;
+                self.host.directories_changed();
+                Reply::Done
             }
             Request::Start { .. } | Request::Exchange { .. } => unreachable!("they do not block"),
         };
@@ -267,6 +290,7 @@ impl VolumeJobs {
             () = self.tasks.token().cancelled() => None,
             () = running.cancelled.cancelled(), if needs_leader => None,
             () = running.silence(), if needs_leader => None,
+            () = self.follow_pressure(&running.progress) => None,
         };
         let result = match result {
             Some(result) => result,
@@ -279,9 +303,18 @@ impl VolumeJobs {
         self.host.directories_changed();
         running.result.send_replace(Some(match result {
             Ok(Ok(outcome)) => Reply::Finished(outcome),
+            _ if self.tasks.token().is_cancelled() => Reply::Done,
             Ok(Err(e)) => failed(&e),
             Err(e) => failed(&e),
         }));
+    }
+
+    /// A nice value counts only within a cgroup, and pods have their own. This never returns.
+    async fn follow_pressure(&self, progress: &Progress) {
+        loop {
+            sleep(POLL_TIME).await;
+            progress.set_yielding(self.host.are_pods_stalled());
+        }
     }
 
     fn run(

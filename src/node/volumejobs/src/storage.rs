@@ -27,6 +27,9 @@ pub fn execute(backend: &dyn Backend, operation: StorageOperation, content: Byte
     };
     result.unwrap_or_else(|e| match e.kind() {
         io::ErrorKind::NotFound => (StorageAnswer::NotFound, Bytes::new()),
+        io::ErrorKind::HostUnreachable => {
+            (StorageAnswer::Unreachable(error_chain(&e)), Bytes::new())
+        }
         _ => (StorageAnswer::Failed(error_chain(&e)), Bytes::new()),
     })
 }
@@ -40,6 +43,9 @@ impl<F: Fn(StorageOperation, Bytes) -> io::Result<Answered>> RemoteBackend<F> {
         match self.0(operation, content)? {
             (StorageAnswer::NotFound, _) => Err(io::ErrorKind::NotFound.into()),
             (StorageAnswer::Failed(why), _) => Err(io::Error::other(why)),
+            (StorageAnswer::Unreachable(why), _) => {
+                Err(io::Error::new(io::ErrorKind::HostUnreachable, why))
+            }
             answered => Ok(answered),
         }
     }

@@ -10,9 +10,10 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use rustix::fs::{self, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
+use twox_hash::XxHash3_128;
 
 use super::walk::{ChangedFile, Draft, Walk, is_gone, status_of};
 use crate::error::{Error, Result};
@@ -78,6 +79,11 @@ impl Spool {
     }
 }
 
+/// The fast hashes of the blocks that earlier passes have read, by their ids. With them, a pass
+/// finds the unchanged blocks of a changed file at the speed of memory. Only the volume's own pods
+/// could provoke a collision.
+pub(super) type Fingerprints = RwLock<HashMap<Id, u128>>;
+
 /// Where new blocks go.
 #[derive(Clone, Copy)]
 pub(super) enum Output<'a> {
@@ -95,6 +101,7 @@ pub(super) struct Reader<'a> {
     pub(super) walk: &'a Walk<'a>,
     pub(super) block_bytes: u64,
     pub(super) output: Output<'a>,
+    pub(super) fingerprints: Option<&'a Fingerprints>,
     pub(super) priority: Priority,
     /// Whether nothing may change meanwhile.
     pub(super) is_still: bool,
@@ -294,7 +301,7 @@ impl ReadWorker<'_> {
                 read_padded(file, &mut self.block, offset).map_err(|e| {
                     Error::file("read", draft.places.path(changed.position.0, &node.name), e)
                 })?;
-                Id::of(&self.block)
+                self.id_of_block(changed.previous.get(index as usize), node)
             };
             if changed.previous.get(index as usize) != Some(&id) {
                 self.store(id, is_hole)?;
@@ -303,6 +310,20 @@ impl ReadWorker<'_> {
             reader.walk.progress.advance(length);
         }
         Ok(ids)
+    }
+
+    fn id_of_block(&self, previous: Option<&Id>, node: &Node) -> Id {
+        let is_large = node.status.size > self.reader.block_bytes;
+        let Some(known) = self.reader.fingerprints.filter(|_| is_large) else {
+            return Id::of(&self.block);
+        };
+        let fingerprint = XxHash3_128::oneshot(&self.block);
+        if let Some(id) = previous.filter(|id| known.read().get(id) == Some(&fingerprint)) {
+            return *id;
+        }
+        let id = Id::of(&self.block);
+        known.write().insert(id, fingerprint);
+        id
     }
 
     /// Frozen writers go on at once if the deadline is out of reach.

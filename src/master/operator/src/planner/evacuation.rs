@@ -7,6 +7,7 @@ use std::ops::ControlFlow::Continue;
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
+use kontiki_api::local_volumes::HAS_BACKUPS_ANNOTATION;
 use kontiki_api::{ObjectMeta, model};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::DrainState;
@@ -26,6 +27,9 @@ use crate::volumes::claim_of;
 const RETRY_FACTOR: i32 = 10;
 const RETRY_DELAY_MIN: SignedDuration = SignedDuration::from_mins(1);
 const RETRY_DELAY_MAX: SignedDuration = SignedDuration::from_hours(1);
+
+/// With the value `true`, the removal of a Machine does not wait for the backups that it stores.
+pub(super) const ABANDON_BACKUPS_ANNOTATION: &str = "kontiki.dev/abandon-backups";
 
 /// Why volumes still need a machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,6 +136,23 @@ fn is_ready(machine: &KnownMachine) -> bool {
         .node
         .as_ref()
         .is_some_and(|node| readiness(node).0 == "True")
+}
+
+/// Whether a machine stores backups that another one could take. `kontiki_volumecopies` moves them.
+pub(super) fn has_backups_to_move(machines: &[KnownMachine], machine: &KnownMachine) -> bool {
+    let choice = machine
+        .object
+        .as_ref()
+        .and_then(|m| m.metadata.annotations.get(ABANDON_BACKUPS_ANNOTATION));
+    let node = machine.node.as_ref().filter(|_| is_ready(machine));
+    node.is_some_and(|node| {
+        node.metadata
+            .annotations
+            .contains_key(HAS_BACKUPS_ANNOTATION)
+    }) && choice.is_none_or(|value| value != "true")
+        && machines
+            .iter()
+            .any(|other| is_ready(other) && !other.is_deleting())
 }
 
 fn state_of(volume_move: &VolumeMove) -> MoveState {

@@ -15,6 +15,7 @@ use super::evacuation::{self, Evacuation};
 use super::plan::{Inventory, MachineAction, Notice, Step, Task, require};
 use crate::machines::{FINALIZER, KnownMachine, cordon_patch, is_cordoned_for_reboot, readiness};
 use crate::status;
+use evacuation::ABANDON_BACKUPS_ANNOTATION;
 
 /// The validity of certificates that a machine has not reported.
 const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24);
@@ -24,6 +25,7 @@ const CERTIFICATE_LIFETIME: SignedDuration = SignedDuration::from_hours(366 * 24
 pub(super) enum Removal {
     NotAllowed,
     HasVolumes(Evacuation),
+    HasBackups,
     Evicting { pods: RemainingPods },
     Leads,
     LeftMasters,
@@ -41,6 +43,10 @@ impl fmt::Display for Removal {
                 "only the object is deleted, as it lacks the annotation {REMOVE_ANNOTATION}=true; a machine that runs registers it again"
             ),
             Self::HasVolumes(evacuation) => evacuation.fmt(f),
+            Self::HasBackups => write!(
+                f,
+                "moving the backups of volumes that it stores; a failure is an Event of its Node. To do without them, annotate the Machine with {ABANDON_BACKUPS_ANNOTATION}=true"
+            ),
             Self::Evicting { pods } => write!(
                 f,
                 "waiting for the eviction of {pods}; a PodDisruptionBudget may block it"
@@ -108,6 +114,9 @@ pub(super) fn removal<'a>(
     // A volume can also be bound between the deletion and the cordon.
     if let Some(evacuation) = evacuation::evacuate(inventory, machine, &object.metadata)? {
         return Continue(Some(Removal::HasVolumes(evacuation)));
+    }
+    if evacuation::has_backups_to_move(inventory.machines, machine) {
+        return Continue(Some(Removal::HasBackups));
     }
     // The pods of a node that does not run never terminate; they go with the Node.
     if let Some(node) = &machine.node

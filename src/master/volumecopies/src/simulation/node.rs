@@ -80,6 +80,10 @@ impl VolumeHost for Machine {
         self.pod.lock().is_some()
     }
 
+    fn are_pods_stalled(&self) -> bool {
+        false
+    }
+
     fn run_hooks(&self, _: &[ClaimName], _: HookPhase) -> Result<bool, JobError> {
         Ok(false)
     }

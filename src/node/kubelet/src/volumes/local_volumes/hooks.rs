@@ -14,6 +14,7 @@ use crate::runtime::cri::{Runtime, v1 as cri};
 use crate::runtime::labels::{CONTAINER_NAME_LABEL, POD_UID_LABEL};
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+const LOGGED_BYTES_MAX: usize = 1024;
 /// A hook delays the backups of other volumes.
 const TIMEOUT_MAX: Duration = Duration::from_hours(1);
 
@@ -120,10 +121,17 @@ async fn execute(runtime: &Runtime, pod: &Pod, hook: &Hook) -> Result<(), String
         return (running.is_empty()).ok_or_else(|| format!("needs {name}, which does not run"));
     };
     let ended = runtime.exec_sync(&container.id, &hook.command, hook.timeout);
-    match ended.await.map_err(failed)?.exit_code {
-        0 => Ok(()),
-        code => Err(format!("has exited with {code}")),
+    let ended = ended.await.map_err(failed)?;
+    if ended.exit_code == 0 {
+        return Ok(());
     }
+    let tail = &ended.stderr[ended.stderr.len().saturating_sub(LOGGED_BYTES_MAX)..];
+    let (pod, stderr) = (pod.metadata.key(), String::from_utf8_lossy(tail));
+    tracing::warn!(pod, ?stderr, "a hook of a backup has failed");
+    Err(format!(
+        "has exited with {}; the node's log has its errors",
+        ended.exit_code
+    ))
 }
 
 #[cfg(test)]

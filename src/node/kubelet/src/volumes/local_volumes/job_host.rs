@@ -20,6 +20,8 @@ use crate::runtime::cri::Runtime;
 use crate::volumes::plugins::local::is_mounted_by_any_pod;
 use crate::volumes::{deleted, existence_marker, file_error};
 
+/// The part of the last ten seconds in which some pod has waited.
+const STALLED_PERCENT: f64 = 25.0;
 /// How long the capture of a volume may take that no pod has.
 const UNFROZEN_TIME_MAX: Duration = Duration::from_hours(24);
 
@@ -78,6 +80,17 @@ impl VolumeHost for JobHost {
 
     fn is_mounted(&self, volume: &str) -> bool {
         is_mounted_by_any_pod(&self.pods_dir, volume, None)
+    }
+
+    fn are_pods_stalled(&self) -> bool {
+        let pods = resources::kubepods_cgroup(&self.cgroup_root);
+        let pressure = self
+            .directories
+            .cgroups
+            .usage(&pods)
+            .map(|usage| usage.pressure);
+        let mut resources = pressure.into_iter().flat_map(|p| [p.cpu, p.io]).flatten();
+        resources.any(|resource| resource.some.averages_percent[0] > STALLED_PERCENT)
     }
 
     fn run_hooks(&self, claims: &[ClaimName], phase: HookPhase) -> Result<bool, JobError> {
