@@ -24,8 +24,6 @@ use crate::work::{Priority, Progress, in_parallel};
 const PAGE_BYTES: usize = 4096;
 /// Blobs of one pack that are further apart are fetched apart.
 const GAP_BYTES_MAX: u64 = 1 << 20;
-/// What a directory that is filled leaves free of its disk, as pods are evicted below that.
-const FREE_PERCENT: u64 = 10;
 
 /// How [`apply`] works.
 #[derive(Clone, Copy)]
@@ -34,6 +32,8 @@ pub struct ApplyOptions<'a> {
     pub base: Option<&'a Manifest>,
     /// Whether each pack is removed once it is used, so that both fit on one disk.
     pub consumes_packs: bool,
+    /// What a directory that is filled leaves free of its disk.
+    pub reserved_bytes: u64,
     /// The priority of the work.
     pub priority: Priority,
     /// Its progress.
@@ -376,7 +376,7 @@ impl<'a> Plan<'a> {
                     let end = near[near.len() - 1].blob.range().end;
                     // A difference was accepted only if there was room, and has to be completed.
                     if !self.has_base {
-                        paths::ensure_room(directory, end - start, FREE_PERCENT)?;
+                        paths::ensure_room(directory, end - start, options.reserved_bytes)?;
                     }
                     let part = repository.read(file, Some(start..end))?;
                     for same in near.chunk_by(|a, b| a.blob == b.blob) {

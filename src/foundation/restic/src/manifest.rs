@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_base::files;
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -18,6 +19,11 @@ use crate::tree::{self, Directory, FileTime, Node};
 pub(crate) const ROOT_NAME: &[u8] = b"data";
 const FORMAT: u32 = 1;
 
+/// The XXH3 hashes of blocks of large files, by their ids. With them, the unchanged blocks of a
+/// changed file are found at the speed of memory. Only the volume's own pods could provoke a
+/// collision.
+pub(crate) type Fingerprints = Arc<RwLock<HashMap<Id, u128>>>;
+
 /// The names, attributes and block ids of all files of a copy.
 #[derive(Clone, Debug)]
 pub struct Manifest {
@@ -27,6 +33,7 @@ pub struct Manifest {
     /// A file whose ctime is before this time has the content that the manifest lists, for as long
     /// as its status is the same.
     pub(crate) settled_before: FileTime,
+    pub(crate) fingerprints: Fingerprints,
 }
 
 /// The first line of the file. Each further one is a tree, after those below it.
@@ -37,6 +44,7 @@ struct Header {
     tree: Id,
     block_bytes: u64,
     settled_before: FileTime,
+    fingerprints: HashMap<Id, u128>,
 }
 
 impl Manifest {
@@ -82,6 +90,7 @@ impl Manifest {
             top: Directory::load(tree, &mut known, &mut |id| reader.read(id), 0)?,
             block_bytes,
             settled_before: base.map_or_default(|base| base.settled_before),
+            fingerprints: base.map_or_default(|base| base.fingerprints.clone()),
         };
         manifest.checked()
     }
@@ -91,7 +100,14 @@ impl Manifest {
     /// # Errors
     /// It cannot be written.
     pub fn save(&self, path: &Path) -> Result<()> {
+        let (known, mut fingerprints) = (self.fingerprints.read(), HashMap::new());
+        let Ok(()) = self.top.visit::<std::convert::Infallible>(&mut |tree| {
+            let blocks = tree.nodes.iter().flat_map(Node::blocks);
+            fingerprints.extend(blocks.filter_map(|id| Some((*id, *known.get(id)?))));
+            Ok(())
+        });
         let header = Header {
+            fingerprints,
             format: FORMAT,
             tree: self.tree(),
             block_bytes: self.block_bytes,
@@ -128,6 +144,7 @@ impl Manifest {
             top: trees.remove(&header.tree)?,
             block_bytes: header.block_bytes,
             settled_before: header.settled_before,
+            fingerprints: Arc::new(header.fingerprints.into()),
         };
         manifest.checked().ok()
     }

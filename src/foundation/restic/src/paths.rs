@@ -34,14 +34,13 @@ pub(crate) fn proc_path(directory: BorrowedFd<'_>, name: &[u8]) -> PathBuf {
     Path::new(&format!("/proc/self/fd/{}", directory.as_raw_fd())).join(OsStr::from_bytes(name))
 }
 
-/// Checks that `bytes` more leave `free_percent` of a directory's disk free.
+/// Checks that `bytes` more leave `reserved_bytes` of a directory's disk free.
 ///
 /// # Errors
 /// They do not, or the directory cannot be read.
-pub fn ensure_room(directory: &Path, bytes: u64, free_percent: u64) -> Result<()> {
+pub fn ensure_room(directory: &Path, bytes: u64, reserved_bytes: u64) -> Result<()> {
     let disk = fs::statvfs(directory).map_err(|e| Error::file("measure", directory, e))?;
-    let kept = disk.f_blocks / 100 * free_percent;
-    let room_bytes = disk.f_bavail.saturating_sub(kept) * disk.f_frsize;
+    let room_bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(reserved_bytes);
     match bytes <= room_bytes {
         true => Ok(()),
         false => Err(Error::DiskFull {

@@ -15,13 +15,13 @@ use serde::{Deserialize, Serialize};
 use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::index::{BlobKey, BlobKind, Index};
-use crate::manifest::Manifest;
+use crate::manifest::{Fingerprints, Manifest};
 use crate::packer::Packer;
 use crate::paths::{PlaceOpener, XattrOwner, is_of_host, open_root};
 use crate::repository::{BLOB_BYTES_MAX, Repository};
-use crate::tree::{Content, Directory, FileTime, Node};
+use crate::tree::{Directory, FileTime, Node};
 use crate::work::{Priority, Progress};
-use read::{Fingerprints, Output, Reader, Reflink, Spool};
+use read::{Output, Reader, Reflink, Spool};
 use walk::{Draft, Trust, Walk};
 
 /// Small blocks keep the copy of scattered writes small, and large ones the index.
@@ -94,11 +94,8 @@ impl<'a> Copier<'a> {
         previous: Option<Manifest>,
         progress: &'a Progress,
     ) -> Result<Copier<'a>> {
-        let is_stored = |node: &Node| match &node.content {
-            Content::File(ids) => {
-                (ids.iter()).all(|id| index.find((BlobKind::Data, *id)).is_some())
-            }
-            _ => true,
+        let is_stored = |node: &Node| {
+            (node.blocks().iter()).all(|id| index.find((BlobKind::Data, *id)).is_some())
         };
         let mut check = |tree: &Arc<Directory>| tree.nodes.iter().all(is_stored).ok_or(());
         let previous = previous.filter(|manifest| manifest.top.visit(&mut check).is_ok());
@@ -106,10 +103,10 @@ impl<'a> Copier<'a> {
             root: open_root(directory)?,
             packer: Packer::new(repository.clone(), index.keys().collect()),
             progress,
+            fingerprints: previous.as_ref().map_or_default(|m| m.fingerprints.clone()),
             latest: previous,
             base: None,
             has_passed: false,
-            fingerprints: Fingerprints::default(),
         })
     }
 
@@ -129,9 +126,9 @@ impl<'a> Copier<'a> {
             packer: Packer::new(repository.clone(), known),
             progress,
             base: base.as_ref().map(Manifest::tree),
+            fingerprints: base.as_ref().map_or_default(|m| m.fingerprints.clone()),
             latest: base,
             has_passed: false,
-            fingerprints: Fingerprints::default(),
         })
     }
 
@@ -170,7 +167,7 @@ impl<'a> Copier<'a> {
             walk: &walk,
             block_bytes: self.block_bytes(&draft),
             output: Output::Packs(&self.packer),
-            fingerprints: Some(&self.fingerprints),
+            fingerprints: &self.fingerprints,
             priority,
             is_still,
             reflinks: &HashMap::new(),
@@ -181,6 +178,7 @@ impl<'a> Copier<'a> {
             block_bytes: reader.block_bytes,
             top: draft.finish(),
             settled_before,
+            fingerprints: self.fingerprints.clone(),
         });
         Ok(())
     }
@@ -197,7 +195,7 @@ impl<'a> Copier<'a> {
             walk: &walk,
             block_bytes,
             output: Output::Spool(&self.packer, &spool, scratch),
-            fingerprints: Some(&self.fingerprints),
+            fingerprints: &self.fingerprints,
             priority: Priority::Normal,
             is_still: true,
             reflinks: &HashMap::new(),
@@ -290,7 +288,7 @@ impl Capture<'_> {
             walk: &walk,
             block_bytes: self.block_bytes,
             output: Output::Packs(&copier.packer),
-            fingerprints: Some(&copier.fingerprints),
+            fingerprints: &copier.fingerprints,
             priority: Priority::Background,
             is_still: true,
             reflinks: &self.reflinks,
@@ -301,6 +299,7 @@ impl Capture<'_> {
             top: self.draft.finish(),
             block_bytes: self.block_bytes,
             settled_before: latest.map_or_default(|latest| latest.settled_before),
+            fingerprints: copier.fingerprints.clone(),
         })
     }
 }
@@ -330,7 +329,7 @@ pub fn verify(
         walk: &walk(),
         block_bytes: manifest.block_bytes,
         output: Output::Nowhere,
-        fingerprints: None,
+        fingerprints: &manifest.fingerprints,
         priority,
         is_still: true,
         reflinks: &HashMap::new(),

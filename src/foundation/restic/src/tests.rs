@@ -71,6 +71,7 @@ impl Bench {
         let options = ApplyOptions {
             base,
             consumes_packs: false,
+            reserved_bytes: 0,
             priority: Priority::Normal,
             progress: &self.progress,
         };

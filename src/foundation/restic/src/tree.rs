@@ -62,6 +62,14 @@ impl Node {
         }
     }
 
+    /// There are none unless it is a regular file.
+    pub(crate) fn blocks(&self) -> &[Id] {
+        match &self.content {
+            Content::File(blocks) => blocks,
+            _ => &[],
+        }
+    }
+
     /// The blocks of `old`, if it is the file that now has this status. Only then are equal blocks
     /// left out of a copy, and the others written in place.
     pub(crate) fn continued_blocks<'a>(old: Option<&'a Node>, now: &Status) -> Option<&'a [Id]> {

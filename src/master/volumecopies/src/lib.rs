@@ -55,7 +55,7 @@ const COMPONENT: &str = "kontiki-volumes";
 /// The backups and restores that run at the same time.
 const TRANSFERS_MAX: usize = 2;
 /// How often the repositories of deleted volumes are looked for.
-const SWEEP_INTERVAL: Duration = Duration::from_hours(6);
+const SWEEP_INTERVAL: Duration = Duration::from_hours(1);
 const DEFINITION_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
 
 /// Runs the copies of one term, once the kinds are served. `api` refuses writes after that term.

@@ -98,6 +98,9 @@ impl Cluster {
         // While a budget forbids the move, the same changes would be copied again and again.
         self.try_ending(&members, ending).await?;
         self.copy_ahead(&members, &target, reporter).await?;
+        // The pods have to be able to start there.
+        let is_usable = self.candidates_for(&members).require(&target);
+        is_usable.map_err(|error| CopyError::Waiting(error.message()))?;
         self.try_ending(&members, ending).await?;
 
         let stopped = Instant::now();

@@ -81,7 +81,10 @@ impl Candidates {
     fn refusal(&self) -> CopyError {
         let reasons = self.0.iter().filter_map(|(_, fit)| fit.as_ref().err());
         let reasons = count_reasons(self.0.len(), reasons.map(String::as_str));
-        CopyError::Refused(format!("no node can take the volume: {reasons}"))
+        CopyError::Refused(format!(
+            "no node can take the volume: {}",
+            reasons.trim_end_matches('.')
+        ))
     }
 }
 

@@ -30,6 +30,7 @@ fn a_backup_of_0_3_is_restored_with_the_recovery_key() {
     let options = ApplyOptions {
         base: None,
         consumes_packs: false,
+        reserved_bytes: 0,
         priority: Priority::Normal,
         progress: &Progress::default(),
     };

@@ -11,9 +11,6 @@ use crate::layout::{BACKUPS_DIR, Layout, remove_tree};
 use crate::protocol::{Area, StorageAnswer, StorageOperation};
 use crate::storage::{Answered, execute};
 
-/// What copies leave free of the disk, as pods are evicted below that.
-pub(crate) const FREE_PERCENT: u64 = 10;
-
 pub(crate) struct StoredFiles {
     layout: Layout,
     /// The size of all backups; `None` until it is measured again.
@@ -49,6 +46,7 @@ impl StoredFiles {
         area: &Area,
         operation: StorageOperation,
         content: Bytes,
+        reserved_bytes: u64,
     ) -> Result<Answered, JobError> {
         let directory = match area {
             Area::Incoming { volume } => self.layout.of(volume)?.incoming,
@@ -57,7 +55,7 @@ impl StoredFiles {
         let bytes = content.len() as u64;
         // An index is always accepted, as no pack can be removed without a new one.
         if matches!(operation, StorageOperation::Write(file) if file.kind == FileKind::Pack) {
-            ensure_room(&self.layout.0, bytes, FREE_PERCENT)?;
+            ensure_room(&self.layout.0, bytes, reserved_bytes)?;
             if let Area::Backups { disk_percent, .. } = area
                 && !self.reserve(bytes, *disk_percent)?
             {

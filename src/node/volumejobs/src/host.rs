@@ -43,6 +43,8 @@ pub trait VolumeHost: Send + Sync + 'static {
     fn is_mounted(&self, volume: &str) -> bool;
     /// Whether the pods of the node have lately waited much for the CPU or for disks.
     fn are_pods_stalled(&self) -> bool;
+    /// What copies leave free of the disk, so that no pod is evicted for them.
+    fn reserved_bytes(&self) -> u64;
     /// Runs the hooks of the pods of these claims. Returns whether there were any.
     fn run_hooks(&self, claims: &[ClaimName], phase: HookPhase) -> Result<bool, JobError>;
     /// Runs `work` while the pods of these claims are frozen. It gets the time by which it has to

@@ -67,7 +67,7 @@ pub enum Reply {
 pub struct Inspection {
     pub has_data: bool,
     pub is_mounted: bool,
-    /// What is free on the disk of the volumes.
+    /// What copies may take of the disk of the volumes.
     pub free_bytes: u64,
 }
 

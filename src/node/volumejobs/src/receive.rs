@@ -13,7 +13,6 @@ use kontiki_restic::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::backups::FREE_PERCENT;
 use crate::error::{JobError, file_error};
 use crate::host::{Standing, VolumeHost, await_release};
 use crate::layout::{Layout, VolumePaths, entry_names, remove_file, remove_tree};
@@ -105,7 +104,7 @@ impl<'a> Receiver<'a> {
         // A complete copy takes the room of its packs, and a difference may be all new data.
         if base.is_some() {
             let bytes = self.incoming(difference).index()?.content_bytes();
-            ensure_room(&self.paths.standby, bytes, FREE_PERCENT / 2)?;
+            ensure_room(&self.paths.standby, bytes, self.host.reserved_bytes())?;
         }
         Ok(())
     }
@@ -164,6 +163,7 @@ impl<'a> Receiver<'a> {
         let options = ApplyOptions {
             base,
             consumes_packs: base.is_none(),
+            reserved_bytes: self.host.reserved_bytes(),
             priority,
             progress: self.progress,
         };
@@ -190,6 +190,7 @@ impl<'a> Receiver<'a> {
             let options = ApplyOptions {
                 base: None,
                 consumes_packs: false,
+                reserved_bytes: self.host.reserved_bytes(),
                 priority: Priority::Normal,
                 progress: self.progress,
             };

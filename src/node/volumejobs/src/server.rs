@@ -206,7 +206,9 @@ impl VolumeJobs {
             Request::Storage { area, operation } => {
                 // The first file of a repository is its key.
                 let may_be_new = matches!(&operation, StorageOperation::Write(file) if file.kind == FileKind::Key);
-                let (answer, content) = self.stored.execute(&area, operation, content)?;
+                let (answer, content) =
+                    self.stored
+                        .execute(&area, operation, content, self.host.reserved_bytes())?;
                 if may_be_new {
                     self.host.directories_changed();
                 }
@@ -217,7 +219,11 @@ impl VolumeJobs {
                 Reply::Inspected(Inspection {
                     has_data: self.host.has_data(&volume),
                     is_mounted: self.host.is_mounted(&volume),
-                    free_bytes: self.stored.disk_bytes()?.1,
+                    free_bytes: self
+                        .stored
+                        .disk_bytes()?
+                        .1
+                        .saturating_sub(self.host.reserved_bytes()),
                 })
             }
             Request::ListRepositories => Reply::Repositories(self.layout.repositories().collect()),

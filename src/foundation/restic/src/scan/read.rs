@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use rustix::fs::{self, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use twox_hash::XxHash3_128;
@@ -19,6 +19,7 @@ use super::walk::{ChangedFile, Draft, Walk, is_gone, status_of};
 use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::index::BlobKind;
+use crate::manifest::Fingerprints;
 use crate::packer::{PackWriter, Packer};
 use crate::paths::{PlaceOpener, XattrOwner, ensure_room};
 use crate::tree::{Content, Node, Xattrs};
@@ -32,7 +33,7 @@ const BATCH_FILES: usize = 256;
 const PACE_SAMPLE: Duration = Duration::from_secs(1);
 const PACE_TOLERANCE: f64 = 2.0;
 /// What a spool leaves free of its disk.
-const SPOOL_FREE_PERCENT: u64 = 3;
+const SPOOL_RESERVED_BYTES: u64 = 64 << 20;
 
 /// Blocks that were read while the writers were frozen, in a file without a name.
 pub(super) struct Spool {
@@ -57,7 +58,7 @@ impl Spool {
         blocks.push((id, start..end));
         drop(blocks);
         if start / PART_BYTES != end / PART_BYTES {
-            ensure_room(directory, PART_BYTES, SPOOL_FREE_PERCENT)?;
+            ensure_room(directory, PART_BYTES, SPOOL_RESERVED_BYTES)?;
         }
         let written = self.file.write_all_at(block, start);
         written.map_err(|e| Error::file("write to", directory, e))
@@ -79,11 +80,6 @@ impl Spool {
     }
 }
 
-/// The fast hashes of the blocks that earlier passes have read, by their ids. With them, a pass
-/// finds the unchanged blocks of a changed file at the speed of memory. Only the volume's own pods
-/// could provoke a collision.
-pub(super) type Fingerprints = RwLock<HashMap<Id, u128>>;
-
 /// Where new blocks go.
 #[derive(Clone, Copy)]
 pub(super) enum Output<'a> {
@@ -101,7 +97,7 @@ pub(super) struct Reader<'a> {
     pub(super) walk: &'a Walk<'a>,
     pub(super) block_bytes: u64,
     pub(super) output: Output<'a>,
-    pub(super) fingerprints: Option<&'a Fingerprints>,
+    pub(super) fingerprints: &'a Fingerprints,
     pub(super) priority: Priority,
     /// Whether nothing may change meanwhile.
     pub(super) is_still: bool,
@@ -313,10 +309,10 @@ impl ReadWorker<'_> {
     }
 
     fn id_of_block(&self, previous: Option<&Id>, node: &Node) -> Id {
-        let is_large = node.status.size > self.reader.block_bytes;
-        let Some(known) = self.reader.fingerprints.filter(|_| is_large) else {
+        if node.status.size <= self.reader.block_bytes {
             return Id::of(&self.block);
-        };
+        }
+        let known = self.reader.fingerprints;
         let fingerprint = XxHash3_128::oneshot(&self.block);
         if let Some(id) = previous.filter(|id| known.read().get(id) == Some(&fingerprint)) {
             return *id;

@@ -258,7 +258,10 @@ impl<'a> Walker<'a> {
             Some(old) => (node.xattrs, node.content) = (old.xattrs.clone(), old.content.clone()),
             None => self.draft.changed.push(ChangedFile {
                 position,
-                previous: Node::continued_blocks(old, &status).unwrap_or_default(),
+                previous: match self.walk.trust {
+                    Trust::SameStatus => Node::continued_blocks(old, &status).unwrap_or_default(),
+                    Trust::SameSizeAndMtime => old.map_or_default(Node::blocks),
+                },
             }),
         }
         node

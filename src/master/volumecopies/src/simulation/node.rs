@@ -84,6 +84,10 @@ impl VolumeHost for Machine {
         false
     }
 
+    fn reserved_bytes(&self) -> u64 {
+        0
+    }
+
     fn run_hooks(&self, _: &[ClaimName], _: HookPhase) -> Result<bool, JobError> {
         Ok(false)
     }

@@ -81,7 +81,7 @@ pub(crate) fn start(
         directories: directories.clone(),
         pods_dir: volumes.pods_dir.clone(),
         node_name: config.node_name.clone(),
-        cgroup_root: config.settings.cgroup_prefix().to_owned(),
+        settings: config.settings.clone(),
         client: volumes.client.clone(),
         runtime: runtime.clone(),
         changed: changed.clone(),

@@ -139,6 +139,7 @@ impl Subject for Engine {
         let options = ApplyOptions {
             base: None,
             consumes_packs: false,
+            reserved_bytes: 0,
             priority: Priority::Normal,
             progress: &Progress::default(),
         };

@@ -1,11 +1,13 @@
 //! [`JobHost`]: gives the jobs that copy volumes the node's pods and directories.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kontiki_api::catalogue::known;
+use kontiki_config::{KubeletSettings, Signal};
 use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{CallError, Client};
 use kontiki_volumejobs::protocol::ClaimName;
@@ -22,6 +24,8 @@ use crate::volumes::{deleted, existence_marker, file_error};
 
 /// The part of the last ten seconds in which some pod has waited.
 const STALLED_PERCENT: f64 = 25.0;
+/// What copies leave free beyond the eviction threshold of their disk.
+const MARGIN_PERCENT: u64 = 2;
 /// How long the capture of a volume may take that no pod has.
 const UNFROZEN_TIME_MAX: Duration = Duration::from_hours(24);
 
@@ -29,7 +33,7 @@ pub(super) struct JobHost {
     pub(super) directories: Arc<Directories>,
     pub(super) pods_dir: PathBuf,
     pub(super) node_name: String,
-    pub(super) cgroup_root: String,
+    pub(super) settings: KubeletSettings,
     pub(super) client: Client,
     pub(super) runtime: Runtime,
     pub(super) changed: Arc<Notify>,
@@ -53,7 +57,7 @@ impl JobHost {
     }
 
     fn cgroups(&self, claims: &[ClaimName]) -> Result<Vec<String>, JobError> {
-        let cgroup = |pod: &Pod| resources::pod_cgroup(&self.cgroup_root, pod);
+        let cgroup = |pod: &Pod| resources::pod_cgroup(self.settings.cgroup_prefix(), pod);
         Ok(self.pods(claims)?.iter().map(cgroup).collect())
     }
 }
@@ -83,7 +87,7 @@ impl VolumeHost for JobHost {
     }
 
     fn are_pods_stalled(&self) -> bool {
-        let pods = resources::kubepods_cgroup(&self.cgroup_root);
+        let pods = resources::kubepods_cgroup(self.settings.cgroup_prefix());
         let pressure = self
             .directories
             .cgroups
@@ -91,6 +95,19 @@ impl VolumeHost for JobHost {
             .map(|usage| usage.pressure);
         let mut resources = pressure.into_iter().flat_map(|p| [p.cpu, p.io]).flatten();
         resources.any(|resource| resource.some.averages_percent[0] > STALLED_PERCENT)
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        let root = &self.directories.root;
+        let capacity = rustix::fs::statvfs(root).map_or(0, |disk| disk.f_blocks * disk.f_frsize);
+        let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+        let signals = [Signal::NodeFsAvailable, Signal::ImageFsAvailable];
+        let thresholds = signals.map(|s| self.settings.hard_threshold(s, capacity.cast_signed()));
+        let threshold = thresholds
+            .into_iter()
+            .max()
+            .filter(|_| device(root) == device(&self.pods_dir));
+        threshold.map_or(0, i64::unsigned_abs) + capacity / 100 * MARGIN_PERCENT
     }
 
     fn run_hooks(&self, claims: &[ClaimName], phase: HookPhase) -> Result<bool, JobError> {

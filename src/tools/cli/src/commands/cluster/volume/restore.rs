@@ -129,7 +129,9 @@ async fn lost_specs(client: &Client, args: &RestoreArgs) -> Result<Vec<(String, 
         .list(known::persistentvolumes(), ListParams::default())
         .await?;
     let nodes: Vec<NodeView> = client.list(known::nodes(), ListParams::default()).await?;
-    let ready_nodes = nodes.iter().filter(|node| node.is_ready());
+    let ready_nodes = nodes
+        .iter()
+        .filter(|node| node.is_ready() && !node.is_out_of_service());
     let ready_nodes = ready_nodes.map(|node| &*node.metadata.name).collect();
     let lost = find_lost(&volumes, &claims, &ready_nodes);
     for claim in &lost {
