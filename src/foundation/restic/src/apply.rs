@@ -9,12 +9,13 @@ use std::path::Path;
 
 use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Uid};
 use rustix::io::Errno;
+use twox_hash::XxHash3_128;
 
 use crate::backend::FileKind;
 use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::index::{BlobKind, Index, PackedBlob};
-use crate::manifest::Manifest;
+use crate::manifest::{Fingerprints, Manifest};
 use crate::paths::{self, PlaceOpener, Places, XattrOwner, open_dir, open_root, proc_path};
 use crate::repository::{BlobDecoder, Repository, missing_blob};
 use crate::tree::{Content, DEPTH_MAX, Directory, Node};
@@ -22,6 +23,8 @@ use crate::work::{Priority, Progress, in_parallel};
 
 /// Zeros are left as holes in units of this size.
 const PAGE_BYTES: usize = 4096;
+/// Punching a hole is slow, and the pages of databases have many short runs of zeros.
+const PUNCH_BYTES_MIN: usize = 16 << 10;
 /// Blobs of one pack that are further apart are fetched apart.
 const GAP_BYTES_MAX: u64 = 1 << 20;
 
@@ -68,6 +71,7 @@ struct BlockWrite<'a> {
 struct Plan<'a> {
     index: &'a Index,
     block_bytes: u64,
+    fingerprints: &'a Fingerprints,
     /// Whether entries may exist already, from the base or from an interrupted attempt.
     has_base: bool,
     places: Places,
@@ -95,6 +99,7 @@ pub fn apply(
     let mut plan = Plan {
         index,
         block_bytes: manifest.block_bytes,
+        fingerprints: &manifest.fingerprints,
         has_base: options.base.is_some(),
         places: Places::default(),
         files: Vec::new(),
@@ -159,7 +164,8 @@ fn write_block(file: &File, offset: u64, block: &[u8], filling: Filling) -> io::
         let punch = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
         let is_done = is_hole
             && (filling != Filling::InPlace
-                || fs::fallocate(file, punch, at, run.len() as u64).is_ok());
+                || run.len() >= PUNCH_BYTES_MIN
+                    && fs::fallocate(file, punch, at, run.len() as u64).is_ok());
         if !is_done {
             file.write_all_at(run, at)?;
         }
@@ -381,6 +387,13 @@ impl<'a> Plan<'a> {
                     let part = repository.read(file, Some(start..end))?;
                     for same in near.chunk_by(|a, b| a.blob == b.blob) {
                         let block = decoder.decode((same[0].pack, same[0].blob), &part, start)?;
+                        // Reading it back then needs no second SHA-256.
+                        if block.len() as u64 == self.block_bytes {
+                            let fingerprint = XxHash3_128::oneshot(&block);
+                            self.fingerprints
+                                .write()
+                                .insert(same[0].blob.id, fingerprint);
+                        }
                         self.write_all(same, &block, &mut opener, &mut last)?;
                         (options.progress).advance((block.len() * same.len()) as u64);
                     }

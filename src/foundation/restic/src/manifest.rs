@@ -67,6 +67,10 @@ impl Manifest {
         &self.top.nodes[0]
     }
 
+    pub(crate) fn find(&self, path: &[&[u8]]) -> Option<&Node> {
+        (path.iter()).try_fold(self.root(), |parent, name| parent.directory()?.find(name))
+    }
+
     fn checked(self) -> Result<Manifest> {
         match &self.top.nodes[..] {
             [root] if root.directory().is_some() && self.block_bytes > 0 => Ok(self),

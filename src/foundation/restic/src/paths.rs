@@ -61,7 +61,7 @@ impl Places {
         self.0.len()
     }
 
-    fn names(&self, mut place: usize) -> Vec<&[u8]> {
+    pub(crate) fn names(&self, mut place: usize) -> Vec<&[u8]> {
         let mut names = Vec::new();
         while let Some((parent, name)) = place.checked_sub(1).map(|index| &self.0[index]) {
             names.push(&**name);

@@ -25,8 +25,8 @@ use read::{Output, Reader, Reflink, Spool};
 use walk::{Draft, Trust, Walk};
 
 /// Small blocks keep the copy of scattered writes small, and large ones the index.
-const BLOCK_BYTES: std::ops::RangeInclusive<u64> = 64 << 10..=8 << 20;
-const BLOCKS_WANTED: u64 = 1 << 16;
+const BLOCK_BYTES: std::ops::RangeInclusive<u64> = 32 << 10..=8 << 20;
+const BLOCKS_WANTED: u64 = 1 << 17;
 /// The size of blocks changes, which copies everything again, when it is so many times too small.
 const BLOCK_TOLERANCE: u64 = 8;
 /// Some file systems have times in whole seconds.
@@ -304,14 +304,15 @@ impl Capture<'_> {
     }
 }
 
-/// Reads back a directory to which `manifest` was applied, and compares it. Files that have not
-/// changed since the verification of its base are not read again.
+/// Reads back a directory to which `manifest` was applied, and compares it. The files and blocks
+/// that it has kept of a verified `base` are not read again.
 ///
 /// # Errors
 /// [`Error::Differs`] names the first difference.
 pub fn verify(
     directory: &Path,
     manifest: &mut Manifest,
+    base: Option<&Manifest>,
     priority: Priority,
     progress: &Progress,
 ) -> Result<()> {
@@ -324,6 +325,14 @@ pub fn verify(
         progress,
     };
     let mut draft = walk().run(&root)?;
+    for index in 0..draft.changed.len() {
+        let position = draft.changed[index].position;
+        let mut path = draft.places.names(position.0);
+        path.extend(draft.node(position).map(|node| &*node.name));
+        let (old, new) = (base.and_then(|base| base.find(&path)), manifest.find(&path));
+        let kept = new.and_then(|new| Node::continued_blocks(old, &new.status));
+        draft.changed[index].verified = kept.unwrap_or_default();
+    }
     let reader = Reader {
         root: &root,
         walk: &walk(),

@@ -76,7 +76,13 @@ impl Bench {
             progress: &self.progress,
         };
         apply(&target, source, &manifest, options)?;
-        verify(&target, &mut manifest, Priority::Normal, &self.progress)?;
+        verify(
+            &target,
+            &mut manifest,
+            base,
+            Priority::Normal,
+            &self.progress,
+        )?;
         Ok(manifest)
     }
 
@@ -293,6 +299,7 @@ fn verification_finds_a_changed_byte() {
     let verified = verify(
         &bench.path("target"),
         &mut manifest,
+        None,
         Priority::Normal,
         &bench.progress,
     );

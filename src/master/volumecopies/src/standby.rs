@@ -47,6 +47,7 @@ impl Cluster {
             self.storage.node(members[0].node()),
             self.storage.node(target),
         );
+        let start = std::time::Instant::now();
         let bases = prepare(&target, members, reporter).await?;
         let step = reporter.status().message;
         reporter.step(format!("{step}: sending"));
@@ -91,7 +92,12 @@ impl Cluster {
             is_urgent,
         };
         reporter.step(format!("{step}: writing and verifying"));
+        let sending = start.elapsed();
         target.run(job, reporter).await?;
+        if is_urgent {
+            let bytes: u64 = copies.iter().map(|copy| copy.stored_bytes).sum();
+            tracing::info!(bytes, ?sending, total = ?start.elapsed(), "copied the rest");
+        }
         if moment_wanted == Moment::Frozen {
             let node = target.name.clone();
             let standby = Standby { node, time };

@@ -37,6 +37,9 @@ pub enum JobError {
     /// The node has another copy than the job needs.
     #[error("the copy of {0} is not the expected one")]
     OtherCopy(String),
+    /// The kubelet ends.
+    #[error("the node is stopping")]
+    Stopping,
     /// The frozen pass has taken too long.
     #[error(
         "the changed files were not read within the longest time that pods may be frozen; on XFS, large files take no time"

@@ -168,7 +168,7 @@ impl<'a> Receiver<'a> {
             progress: self.progress,
         };
         apply(directory, source, &manifest, options)?;
-        verify(directory, &mut manifest, priority, self.progress)?;
+        verify(directory, &mut manifest, base, priority, self.progress)?;
         Ok(manifest.save(&self.manifest_path())?)
     }
 
@@ -198,6 +198,7 @@ impl<'a> Receiver<'a> {
             Ok(verify(
                 &directory,
                 &mut manifest,
+                None,
                 options.priority,
                 self.progress,
             )?)

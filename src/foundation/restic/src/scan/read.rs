@@ -285,6 +285,13 @@ impl ReadWorker<'_> {
             self.check_pace()?;
             let offset = index * reader.block_bytes;
             let length = reader.block_bytes.min(node.status.size - offset);
+            let previous = changed.previous.get(index as usize);
+            if let Some(id) = previous.filter(|id| changed.verified.get(index as usize) == Some(id))
+            {
+                ids.push(*id);
+                reader.walk.progress.advance(length);
+                continue;
+            }
             let is_hole = may_have_holes
                 && match fs::seek(file, SeekFrom::Data(offset)) {
                     Ok(data) => data >= offset + length,
@@ -297,9 +304,9 @@ impl ReadWorker<'_> {
                 read_padded(file, &mut self.block, offset).map_err(|e| {
                     Error::file("read", draft.places.path(changed.position.0, &node.name), e)
                 })?;
-                self.id_of_block(changed.previous.get(index as usize), node)
+                self.id_of_block(previous, node)
             };
-            if changed.previous.get(index as usize) != Some(&id) {
+            if previous != Some(&id) {
                 self.store(id, is_hole)?;
             }
             ids.push(id);

@@ -37,6 +37,8 @@ pub(super) struct ChangedFile<'a> {
     pub(super) position: Position,
     /// The blocks that the previous manifest has of the same file.
     pub(super) previous: &'a [Id],
+    /// Where these equal `previous`, they need not be read.
+    pub(super) verified: &'a [Id],
 }
 
 #[derive(Default)]
@@ -258,6 +260,7 @@ impl<'a> Walker<'a> {
             Some(old) => (node.xattrs, node.content) = (old.xattrs.clone(), old.content.clone()),
             None => self.draft.changed.push(ChangedFile {
                 position,
+                verified: &[],
                 previous: match self.walk.trust {
                     Trust::SameStatus => Node::continued_blocks(old, &status).unwrap_or_default(),
                     Trust::SameSizeAndMtime => old.map_or_default(Node::blocks),

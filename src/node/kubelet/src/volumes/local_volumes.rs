@@ -85,6 +85,7 @@ pub(crate) fn start(
         client: volumes.client.clone(),
         runtime: runtime.clone(),
         changed: changed.clone(),
+        stopping: tasks.token().clone(),
     };
     watch_requests(config, directories, changed, informers, tasks);
     VolumeJobs::new(Layout(config.local_volumes_dir()), Arc::new(host), tasks)

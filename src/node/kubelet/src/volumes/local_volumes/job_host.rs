@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kontiki_api::catalogue::known;
+use kontiki_base::CancellationToken;
 use kontiki_config::{KubeletSettings, Signal};
 use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{CallError, Client};
@@ -37,6 +38,8 @@ pub(super) struct JobHost {
     pub(super) client: Client,
     pub(super) runtime: Runtime,
     pub(super) changed: Arc<Notify>,
+    /// A hook must not delay the end of the kubelet.
+    pub(super) stopping: CancellationToken,
 }
 
 fn host_error(error: impl std::error::Error + Send + Sync + 'static) -> JobError {
@@ -114,7 +117,10 @@ impl VolumeHost for JobHost {
         let mut result: Result<bool, hooks::HookError> = Ok(false);
         for pod in self.pods(claims)? {
             if result.is_ok() || phase == HookPhase::Post {
-                let ran = Handle::current().block_on(hooks::run(&self.runtime, &pod, phase));
+                let hook =
+                    self.stopping
+                        .run_until_cancelled(hooks::run(&self.runtime, &pod, phase));
+                let ran = Handle::current().block_on(hook).ok_or(JobError::Stopping)?;
                 result = result.and_then(|others| Ok(ran? || others));
             }
         }
