@@ -51,6 +51,34 @@ fn pods_in(log: &str) -> Result<Vec<(&str, bool)>> {
     Ok(pods)
 }
 
+/// A deleted directory is newer than any backup, and counts as soon as its volume exists again.
+fn delete_and_create_again(lab: &TestLab, claim: &str) -> Result<()> {
+    let api = lab.observer();
+    let volume = Volume::of(&api, claim)?;
+    let (pv, pvc) = (api.object("pv", &volume.name)?, api.object("pvc", claim)?);
+    let file = volume.directory(lab)?.join("later");
+    fs::write(&file, "")?;
+    lab.kubectl(&["delete", "pvc", claim])?;
+    api.wait_for(&["get", "pv", "-o", "name"], DEADLINE, |all| {
+        !all.contains(&volume.name)
+    })?;
+    let mut spec = pv["spec"].clone();
+    spec["claimRef"] = json!({"namespace": "default", "name": claim});
+    let metadata = json!({"name": volume.name, "finalizers": ["kontiki.dev/local-volume"], "annotations": {
+        "pv.kubernetes.io/provisioned-by": "kontiki.dev/local", "kontiki.dev/local-volume-node": volume.node,
+    }});
+    let objects = json!({"apiVersion": "v1", "kind": "List", "items": [
+        {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec},
+        {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": claim}, "spec": pvc["spec"]},
+    ]});
+    apply(lab, &objects.to_string())?;
+    let phase = ["get", "pvc", claim, "-o", "jsonpath={.status.phase}"];
+    api.wait_for(&phase, DEADLINE, |phase| phase == "Bound")?;
+    operate(lab, "VolumeBackup", &json!({"claim": claim}), DEADLINE)?;
+    ensure!(file.exists(), "another directory has taken its place");
+    Ok(())
+}
+
 fn run(lab: &TestLab) -> Result<()> {
     let api = lab.observer();
     let (first, _) = counts_on(lab, None)?;
@@ -80,6 +108,7 @@ fn run(lab: &TestLab) -> Result<()> {
     let hook = fs::read_to_string(copy.join("hook")).context("the file of the first hook")?;
     ensure!(hook == "flushed\n");
     ensure!(fs::read_to_string(copy.join("log"))?.starts_with(&before));
+    delete_and_create_again(lab, "copy")?;
 
     operate(lab, "VolumeMove", &json!({"claim": CLAIM}), DEADLINE)?;
     let (moved, log) = counts_on(lab, Some(other))?;

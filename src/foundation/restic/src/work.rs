@@ -115,7 +115,7 @@ pub(crate) fn in_parallel<T: Sync, R: Send>(
     };
     std::thread::scope(|scope| {
         let threads = Vec::from_iter((0..THREADS.min(items.len())).map(|_| scope.spawn(run)));
-        let results = threads.into_iter().map(|thread| thread.join());
+        let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
         results
             .map(|result| result.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect()

@@ -247,7 +247,10 @@ impl Cluster {
             .await
             {
                 Err(e) if e.is_conflict() && attempt < ATTEMPTS_MAX => {}
-                written => return Ok(self.volumes.cache_write_response(&written?)),
+                written => {
+                    self.volumes.cache_write_response(&written?);
+                    break;
+                }
             }
         }
         Ok(())

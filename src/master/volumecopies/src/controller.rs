@@ -329,7 +329,7 @@ impl VolumeController {
     fn activity(&self, volume: &str, lane: Lane) -> Option<String> {
         let lanes = self.lanes.lock();
         let (start, reporter) = lanes.get(&(volume.to_owned(), lane))?.running.as_ref()?;
-        let status = Some(reporter.status()).filter(|_| start.elapsed() >= PROGRESS_INTERVAL)?;
+        let status = (start.elapsed() >= PROGRESS_INTERVAL).then(|| reporter.status())?;
         let percent = (status.done_bytes.saturating_mul(100)).checked_div(status.total_bytes);
         Some(format!(
             "{}, {} %",
@@ -365,7 +365,7 @@ impl VolumeController {
         for (kind, condition) in wanted {
             match condition {
                 Some(c) => {
-                    _ = list::set(&mut all, model!(core_v1::PersistentVolumeClaimCondition, c))
+                    list::set(&mut all, model!(core_v1::PersistentVolumeClaimCondition, c));
                 }
                 None => list::remove(&mut all, kind),
             }

@@ -79,7 +79,7 @@ fn watch<O: Operation>(cluster: &Arc<Cluster>, informer: &Informer<O>) {
         {
             running
                 .remove(&metadata.uid)
-                .inspect(|token| token.cancel());
+                .inspect(CancellationToken::cancel);
         } else if let Some(cluster) = cluster
             .upgrade()
             .filter(|_| !running.contains_key(&metadata.uid))

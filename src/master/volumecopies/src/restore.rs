@@ -419,7 +419,8 @@ impl Cluster {
                 .end_pods(std::slice::from_ref(member), Ending::Delete)
                 .await;
         }
-        if holders.is_empty() && !self.has_standby(member).await? {
+        // Without an earlier cluster, the volume was created again by hand.
+        if holders.is_empty() && !copies.cluster.is_empty() && !self.has_standby(member).await? {
             self.request_restore(member).await?;
         }
         let members = std::slice::from_ref(member);

@@ -162,7 +162,7 @@ impl Cluster {
             (self.events).warning(member.reference(), "StandbyFailed", problem.message.clone());
         }
         (self.update_copies(members, |copies| {
-            copies.standby_problem = Some(problem.clone())
+            copies.standby_problem = Some(problem.clone());
         }))
         .await
     }

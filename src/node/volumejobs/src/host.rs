@@ -37,7 +37,8 @@ pub enum HookPhase {
 pub trait VolumeHost: Send + Sync + 'static {
     /// Reads the newest state of a volume.
     fn standing(&self, volume: &str) -> Result<Standing, JobError>;
-    /// Whether the directory of a volume is there, and has not been emptied from outside.
+    /// Whether the directory of a volume is there, and has not been emptied from outside. A deleted
+    /// one is recovered first.
     fn has_data(&self, volume: &str) -> bool;
     /// Whether a pod has a volume, also one that was deleted by force.
     fn is_mounted(&self, volume: &str) -> bool;

@@ -131,6 +131,12 @@ pub(super) fn retain_replaced(
     existence_marker::rename(dir, &kept)
 }
 
+/// Whether a directory is missing, and [`recover`] would bring it back.
+pub(super) fn is_recoverable(dir: &Path) -> bool {
+    let kept = || list(dir.parent().unwrap_or(dir), PREFIX);
+    !dir.is_dir() && kept().iter().any(|(_, name)| dir.ends_with(name))
+}
+
 /// Undoes the last [`retain`] of a directory. Returns whether it was still there.
 pub(super) fn recover(limits: &SizeLimits, dir: &Path) -> Result<bool, VolumeError> {
     let root = dir.parent().unwrap_or(dir);

@@ -82,6 +82,14 @@ impl VolumeHost for JobHost {
 
     fn has_data(&self, volume: &str) -> bool {
         let directory = self.directories.root.join(volume);
+        // Its PersistentVolume may have been created again a moment ago.
+        if deleted::is_recoverable(&directory)
+            && matches!(self.standing(volume), Ok(Standing::Active))
+        {
+            // A failure leaves it deleted, and the periodic recovery reports it.
+            let _ = deleted::recover(&self.directories.limits, &directory);
+            self.changed.notify_one();
+        }
         directory.is_dir() && !existence_marker::was_emptied(&directory)
     }
 

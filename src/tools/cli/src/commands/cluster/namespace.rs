@@ -5,6 +5,7 @@ mod plan;
 mod source;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -303,12 +304,12 @@ async fn create_others(rest: &RestClient, client: &Client, saved: &SavedNamespac
         );
         let key = (object::namespace(object), object::name(object));
         let create = async {
-            if !resources.contains_key(&(api_version, kind)) {
+            if let Entry::Vacant(entry) = resources.entry((api_version, kind)) {
                 let resource = match catalogue::by_api_version(api_version, kind) {
                     Some(resource) => Some(resource),
                     None => operation::discover(rest, api_version, kind).await?,
                 };
-                resources.insert((api_version, kind), resource);
+                entry.insert(resource);
             }
             let resource = resources[&(api_version, kind)].with_context(|| {
                 format!("cannot create the {kind} {}: the cluster does not serve this kind in {api_version}", key.1)

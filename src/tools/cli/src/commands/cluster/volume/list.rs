@@ -205,7 +205,7 @@ fn combine(volumes: &[PersistentVolume], directories: Directories, now: Timestam
                         continue;
                     }
                     "Orphaned" if former_nodes.contains(&node) => {
-                        "Replaced".clone_into(&mut other.state)
+                        "Replaced".clone_into(&mut other.state);
                     }
                     // The node moves it back within a minute.
                     "Deleted" if row.node == node && row.state == "Lost" => {
