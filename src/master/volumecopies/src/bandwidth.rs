@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::sleep;
 
-use crate::repositories::BackupConfig;
+use crate::config::BackupConfig;
 
 /// Copies take turns of at most this time, so a small one does not wait for a large one.
 const TURN: Duration = Duration::from_millis(50);

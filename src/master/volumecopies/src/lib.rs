@@ -14,6 +14,7 @@ mod bandwidth;
 mod catalog;
 mod cluster;
 mod conditions;
+mod config;
 mod controller;
 mod error;
 mod handover;
@@ -48,8 +49,9 @@ use tokio::time::sleep;
 
 pub use catalog::BackupsEndpoint;
 use cluster::Cluster;
+pub use config::BackupConfig;
 pub use nodes::{KubeletChannel, Kubelets};
-pub use repositories::{BackupConfig, BackupStorage, RecoveryKeySource};
+pub use repositories::{BackupStorage, RecoveryKeySource};
 
 const COMPONENT: &str = "kontiki-volumes";
 /// The backups and restores that run at the same time.

@@ -5,11 +5,10 @@
 //! recovery key, which is also restic's password.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kontiki_api::local_volumes::VOLUMES_ROOT_ANNOTATION;
-use kontiki_backup::{BackupDestination, BucketOptions};
+use kontiki_backup::BackupDestination;
 use kontiki_base::CancellationToken;
 use kontiki_pki::EncryptionKey;
 use kontiki_reconcile::Informer;
@@ -21,27 +20,9 @@ use ring::hmac;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
+use crate::config::BackupConfig;
 use crate::error::{CopyError, Result};
 use crate::nodes::{Kubelets, NodeClient};
-
-/// The settings of backups.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupConfig {
-    /// `None` disables scheduled backups.
-    pub interval: Option<Duration>,
-    /// How many of the newest backups of a volume are kept.
-    pub retention: usize,
-    /// That of the snapshots. Volumes use it if it outlives the masters.
-    pub destination: String,
-    /// Endpoint and region of the bucket.
-    pub bucket: BucketOptions,
-    /// The share of its disk that a node gives to backups otherwise.
-    pub disk_percent: u32,
-    /// The bytes per second of all copies for which no pod waits; 0 for no limit.
-    pub bandwidth: u64,
-    /// For how long the backups of a deleted volume are kept.
-    pub deleted_retention: Duration,
-}
 
 /// The keys of the recovery file.
 pub trait RecoveryKeySource: Send + Sync + 'static {
