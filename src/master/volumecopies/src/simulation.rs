@@ -223,7 +223,7 @@ impl World {
             match self.fault {
                 Some(Fault::LoseLeader) => self.elect().await,
                 Some(Fault::RestartKubelet(node)) => {
-                    self.set_power(node, self.nodes[node].power).await
+                    self.set_power(node, self.nodes[node].power).await;
                 }
                 Some(Fault::PowerCut(node)) => {
                     self.set_power(node, Power::Off).await;
@@ -379,7 +379,7 @@ async fn for_each_seed(scenario: impl AsyncFn(u64) -> World) {
     let seeds = std::env::var("KONTIKI_SIM_SEEDS").map_or(SEEDS, |n| n.parse().expect("a number"));
     let runs = futures::stream::iter(0..seeds);
     (runs.for_each_concurrent(CONCURRENT_RUNS, async |seed| {
-        scenario(seed).await.stop().await
+        scenario(seed).await.stop().await;
     }))
     .await;
 }
