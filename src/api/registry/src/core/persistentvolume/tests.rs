@@ -103,9 +103,9 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
     let mut errors = Errors::new();
     let [with, without] = [&with, &without].map(core_v1::PersistentVolumeSpec::of);
     let at = kontiki_api::field::Path::new("spec");
-    update::validate(&mut errors, with, without);
+    update::validate(&mut errors, with, without, false);
     assert!(errors.is_empty());
-    update::validate(&mut errors, without.reported_at(&at), with);
+    update::validate(&mut errors, without.reported_at(&at), with, false);
     assert_eq!(
         error_paths(&errors),
         [
