@@ -106,6 +106,15 @@ pub(crate) fn start(cluster: &Arc<Cluster>, queue: &WorkQueue<String>) {
             q.add(claim.spec.volume_name.clone());
         }
     });
+    // Old copies stay while a move in their namespace runs.
+    let (q, all) = (queue.clone(), cluster.claims.clone());
+    cluster.moves.add_event_handler(move |event| {
+        if event.changes(|request| !request.status.is_finished()) {
+            for claim in all.in_namespace(&event.object().metadata.namespace) {
+                q.add(claim.spec.volume_name.clone());
+            }
+        }
+    });
     let controller = VolumeController {
         cluster: cluster.clone(),
         lanes: Arc::default(),
