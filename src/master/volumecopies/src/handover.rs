@@ -146,7 +146,8 @@ impl Cluster {
         }
     }
 
-    /// The write after which a held volume has its new directory, whoever leads.
+    /// Names the new directory of a held volume. After this write, a later leader completes the
+    /// handover.
     pub(crate) async fn switch(
         &self,
         member: &Member,

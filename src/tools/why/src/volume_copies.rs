@@ -13,7 +13,7 @@ use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::inquiry::{Finding, Inquiry, Outcome};
 
-/// `None` also for a user of one namespace, who may not read volumes.
+/// `None` also if the request lacks the permission to read volumes.
 async fn volume_of(inquiry: &Inquiry, claim: &PersistentVolumeClaim) -> Option<PersistentVolume> {
     let volume = inquiry.get(known::persistentvolumes(), "", claim.bound_volume()?);
     volume.await.ok()?
