@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::Resource;
+use kontiki_api::catalogue::known;
+use kontiki_api::{ObjectMeta, Resource, model};
 use kontiki_json::Value;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -196,6 +197,23 @@ impl Client {
     ) -> Result<Value, CallError> {
         let (verb, key) = (Verb::Create, (ns, name));
         self.write(verb, resource, key, subresource, object).await
+    }
+
+    /// Evicts the pod with this uid, or only asks whether it could.
+    ///
+    /// # Errors
+    /// The API refuses the call, as for a disruption budget, or cannot be reached.
+    pub async fn evict(&self, pod: &ObjectMeta, is_dry_run: bool) -> Result<(), CallError> {
+        let eviction = model!(policy_v1::Eviction, {
+            "apiVersion": "policy/v1", "kind": "Eviction",
+            "metadata": {"name": pod.name, "namespace": pod.namespace},
+            "deleteOptions": {
+                "preconditions": {"uid": pod.uid}, "dryRun"?: is_dry_run.then_some(["All"]),
+            },
+        });
+        let key = (&*pod.namespace, &*pod.name);
+        let evicted = self.create_subresource(known::pods(), key, "eviction", &eviction);
+        evicted.await.map(drop)
     }
 
     /// Replaces an object or one of its subresources. A resourceVersion in the object is a

@@ -32,6 +32,7 @@ pub mod pod;
 pub mod shared_informer_factory;
 pub mod sites;
 pub mod views;
+pub mod volume_indexes;
 pub mod volumes;
 pub mod work_queue;
 

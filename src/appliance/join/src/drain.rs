@@ -187,18 +187,10 @@ async fn evict_all(client: &Client, pods: &[Pod]) -> Result<(), CallError> {
 }
 
 async fn evict(client: &Client, pod: &Pod) -> Result<(), CallError> {
-    let metadata = &pod.metadata;
-    let eviction = model!(policy_v1::Eviction, {
-        "apiVersion": "policy/v1", "kind": "Eviction",
-        "metadata": {"name": metadata.name, "namespace": metadata.namespace},
-        "deleteOptions": {"preconditions": {"uid": metadata.uid}},
-    });
-    let key = (metadata.namespace.as_str(), metadata.name.as_str());
-    let evicted = client.create_subresource(known::pods(), key, "eviction", &eviction);
-    match evicted.await {
+    match client.evict(&pod.metadata, false).await {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
         Err(CallError::Refused(e)) if is_postponed(&e) => Ok(()),
-        other => other.map(drop),
+        other => other,
     }
 }
 

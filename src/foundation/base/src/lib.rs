@@ -17,6 +17,7 @@ pub mod connections;
 mod cpu_bound;
 pub mod error_chain;
 pub mod files;
+pub mod inodes;
 pub mod ip;
 pub mod logging;
 pub mod metadata_services;

@@ -9,9 +9,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use kontiki_base::inodes::{XattrOwner, open_dir};
 use rustix::fs::{
     self, AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid,
-    XattrFlags,
 };
 use rustix::io::Errno;
 
@@ -20,8 +20,6 @@ const DEPTH_MAX: usize = 128;
 /// The maximum number of hard-linked files that are tracked. Further files are copied once for each
 /// link.
 const LINKED_FILES_MAX: usize = 100_000;
-/// The kernel's limit of the value of an extended attribute, and of the list of names.
-const XATTR_BYTES_MAX: usize = 64 << 10;
 
 /// A directory was not copied completely.
 #[derive(Debug, thiserror::Error)]
@@ -62,15 +60,8 @@ pub fn reflink_tree(
         root: to.try_clone()?,
         deadline,
         hard_links: HashMap::new(),
-        xattr_names: vec![0; XATTR_BYTES_MAX],
-        xattr_value: vec![0; XATTR_BYTES_MAX],
     };
     copy.copy_directory(&from, &to, Path::new(""))
-}
-
-fn open_dir(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fs::openat(parent, name, flags, Mode::empty())
 }
 
 struct TreeCopy {
@@ -79,8 +70,6 @@ struct TreeCopy {
     deadline: Option<Instant>,
     /// The first path below the target of each hard-linked inode.
     hard_links: HashMap<u64, PathBuf>,
-    xattr_names: Vec<u8>,
-    xattr_value: Vec<u8>,
 }
 
 impl TreeCopy {
@@ -111,13 +100,13 @@ impl TreeCopy {
                     self.copy_directory(&open_dir(from, name)?, &open_dir(to, name)?, &path)?;
                 }
                 _ if self.link_if_copied(to, name, &stat, &path)? => {}
-                FileType::RegularFile => self.copy_file(from, to, name)?,
+                FileType::RegularFile => copy_file(from, to, name)?,
                 _ => copy_special_file(from, to, name, &stat)?,
             }
         }
         // The attributes are copied last, because new entries change the times and would inherit a
         // default ACL.
-        self.copy_attributes(from, to)
+        copy_attributes(from, to)
     }
 
     /// Creates a hard link if the inode was copied under another name. Returns whether it was.
@@ -137,35 +126,32 @@ impl TreeCopy {
         }
         Ok(false)
     }
+}
 
-    fn copy_file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CStr) -> Result<(), ReflinkError> {
-        // A FIFO that has replaced the file must not block.
-        let read = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let original = fs::openat(from, name, read, Mode::empty())?;
-        let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let copy = fs::openat(to, name, create, Mode::RUSR)?;
-        fs::ioctl_ficlone(&copy, &original).map_err(|e| match e {
-            Errno::OPNOTSUPP | Errno::NOTTY => ReflinkError::Unsupported,
-            e => e.into(),
-        })?;
-        self.copy_attributes(&original, &copy)
-    }
+fn copy_file(from: &OwnedFd, to: &OwnedFd, name: &CStr) -> Result<(), ReflinkError> {
+    // A FIFO that has replaced the file must not block.
+    let read = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let original = fs::openat(from, name, read, Mode::empty())?;
+    let create = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+    let copy = fs::openat(to, name, create, Mode::RUSR)?;
+    fs::ioctl_ficlone(&copy, &original).map_err(|e| match e {
+        Errno::OPNOTSUPP | Errno::NOTTY => ReflinkError::Unsupported,
+        e => e.into(),
+    })?;
+    copy_attributes(&original, &copy)
+}
 
-    /// Copies the attributes. The owner is set first, because changing it clears setuid bits and
-    /// capabilities.
-    fn copy_attributes(&mut self, from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
-        let stat = fs::fstat(from)?;
-        let (user, group) = owner(&stat);
-        fs::fchown(to, user, group)?;
-        let names_len = fs::flistxattr(from, &mut self.xattr_names[..])?;
-        let names = self.xattr_names[..names_len].split(|b| *b == 0);
-        for name in names.filter(|name| !name.is_empty()) {
-            let bytes = fs::fgetxattr(from, name, &mut self.xattr_value[..])?;
-            fs::fsetxattr(to, name, &self.xattr_value[..bytes], XattrFlags::empty())?;
-        }
-        fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
-        Ok(fs::futimens(to, &times(&stat))?)
+/// Copies the attributes. The owner is set first, because changing it clears setuid bits and
+/// capabilities.
+fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
+    let stat = fs::fstat(from)?;
+    let (user, group) = owner(&stat);
+    fs::fchown(to, user, group)?;
+    for (name, value) in XattrOwner::Open(from.as_fd()).read()? {
+        XattrOwner::Open(to.as_fd()).set(name, Some(&value))?;
     }
+    fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
+    Ok(fs::futimens(to, &times(&stat))?)
 }
 
 /// Copies a symbolic link, FIFO, socket or device.
@@ -232,7 +218,7 @@ mod tests {
         chown(&file, Some(1001), Some(1002)).expect("changed");
         std::fs::set_permissions(&file, Permissions::from_mode(0o4750)).expect("changed");
         std::fs::set_permissions(&source, Permissions::from_mode(0o2770)).expect("changed");
-        fs::setxattr(&file, "user.colour", b"red", XattrFlags::empty()).expect("set");
+        fs::setxattr(&file, "user.colour", b"red", fs::XattrFlags::empty()).expect("set");
         std::fs::hard_link(&file, source.join("second")).expect("linked");
         symlink("/etc/passwd", source.join("link")).expect("linked");
         fs::mknodat(CWD, source.join("fifo"), FileType::Fifo, Mode::RUSR, 0).expect("created");

@@ -7,6 +7,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use kontiki_base::inodes::{XattrOwner, open_dir};
 use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Timespec, Uid};
 use rustix::io::Errno;
 use twox_hash::XxHash3_128;
@@ -16,7 +17,7 @@ use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::index::{BlobKind, Index, PackedBlob};
 use crate::manifest::{Fingerprints, Manifest};
-use crate::paths::{self, PlaceOpener, Places, XattrOwner, open_dir, open_root, proc_path};
+use crate::paths::{self, PlaceOpener, Places, open_root, proc_path, read_xattrs};
 use crate::repository::{BlobDecoder, Repository, missing_blob};
 use crate::tree::{Content, DEPTH_MAX, Directory, Node};
 use crate::work::{Priority, Progress, in_parallel};
@@ -335,7 +336,7 @@ impl<'a> Plan<'a> {
     fn set_xattrs(&self, owner: XattrOwner<'_>, node: &Node) -> io::Result<()> {
         // A new entry inherits the default ACL of its directory.
         if self.has_base {
-            for (name, _) in owner.read()? {
+            for (name, _) in read_xattrs(owner)? {
                 if !paths::is_of_host(&name) && node.xattrs.iter().all(|(n, _)| *n != name) {
                     owner.set(&name, None)?;
                 }

@@ -5,25 +5,12 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{self, Mode, OFlags};
+use kontiki_base::inodes::{XattrOwner, open_dir};
+use rustix::fs;
 use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 use crate::tree::Xattrs;
-
-/// The kernel's limit of the value of an extended attribute, and of the list of names.
-const XATTR_BYTES_MAX: usize = 64 << 10;
-/// XFS also shows root each ACL under a name with this prefix, which other file systems do not
-/// understand.
-const XFS_ACL_PREFIX: &str = "trusted.SGI_ACL_";
-
-pub(crate) fn open_dir(
-    parent: impl AsFd,
-    name: impl rustix::path::Arg,
-) -> rustix::io::Result<OwnedFd> {
-    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fs::openat(parent, name, flags, Mode::empty())
-}
 
 pub(crate) fn open_root(path: &Path) -> Result<OwnedFd> {
     open_dir(fs::CWD, path).map_err(|e| Error::file("open", path, e))
@@ -109,57 +96,10 @@ impl<'a> PlaceOpener<'a> {
     }
 }
 
-/// What has extended attributes.
-#[derive(Clone, Copy)]
-pub(crate) enum XattrOwner<'a> {
-    Open(BorrowedFd<'a>),
-    /// A symbolic link or a special file, which cannot be opened.
-    Path(&'a Path),
-}
-
-impl XattrOwner<'_> {
-    /// A name that is not UTF-8 gives `EILSEQ`, as restic's format cannot hold it.
-    pub(crate) fn read(self) -> rustix::io::Result<Xattrs> {
-        let list = |names: &mut [u8]| match self {
-            XattrOwner::Open(file) => fs::flistxattr(file, names),
-            XattrOwner::Path(path) => fs::llistxattr(path, names),
-        };
-        let length = match self {
-            XattrOwner::Open(file) => fs::flistxattr_query(file),
-            XattrOwner::Path(path) => fs::llistxattr_query(path),
-        };
-        if matches!(length, Ok(0) | Err(Errno::NOTSUP)) {
-            return Ok(Xattrs::default());
-        }
-        let (mut names, mut value) = (vec![0; XATTR_BYTES_MAX], vec![0; XATTR_BYTES_MAX]);
-        let length = list(&mut names)?;
-        let names = str::from_utf8(&names[..length]).map_err(|_| Errno::ILSEQ)?;
-        let mut all = Vec::new();
-        for name in names.split_terminator('\0') {
-            let read = match self {
-                _ if name.starts_with(XFS_ACL_PREFIX) => continue,
-                XattrOwner::Open(file) => fs::fgetxattr(file, name, &mut value[..]),
-                XattrOwner::Path(path) => fs::lgetxattr(path, name, &mut value[..]),
-            };
-            match read {
-                Err(Errno::NODATA) => {}
-                read => all.push((name.to_owned(), value[..read?].to_vec())),
-            }
-        }
-        all.sort();
-        Ok(all.into())
-    }
-
-    /// `None` removes the attribute.
-    pub(crate) fn set(self, name: &str, value: Option<&[u8]>) -> rustix::io::Result<()> {
-        let flags = fs::XattrFlags::empty();
-        match (self, value) {
-            (XattrOwner::Open(file), Some(value)) => fs::fsetxattr(file, name, value, flags),
-            (XattrOwner::Path(path), Some(value)) => fs::lsetxattr(path, name, value, flags),
-            (XattrOwner::Open(file), None) => fs::fremovexattr(file, name),
-            (XattrOwner::Path(path), None) => fs::lremovexattr(path, name),
-        }
-    }
+/// A name that is not UTF-8 gives `EILSEQ`, as restic's format cannot hold it.
+pub(crate) fn read_xattrs(owner: XattrOwner<'_>) -> rustix::io::Result<Xattrs> {
+    let named = |(name, value)| Ok((String::from_utf8(name).map_err(|_| Errno::ILSEQ)?, value));
+    owner.read()?.into_iter().map(named).collect()
 }
 
 /// Whether the policy of each host decides on an attribute, so that a copy may have another value.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
+use kontiki_base::inodes::XattrOwner;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
@@ -17,7 +18,7 @@ use crate::id::Id;
 use crate::index::{BlobKey, BlobKind, Index};
 use crate::manifest::{Fingerprints, Manifest};
 use crate::packer::Packer;
-use crate::paths::{PlaceOpener, XattrOwner, is_of_host, open_root};
+use crate::paths::{PlaceOpener, is_of_host, open_root, read_xattrs};
 use crate::repository::{BLOB_BYTES_MAX, Repository};
 use crate::tree::{Directory, FileTime, Node};
 use crate::work::{Priority, Progress};
@@ -230,7 +231,7 @@ impl<'a> Copier<'a> {
                 let (file, _) = read::open_file(&mut opener, place, node).ok()??;
                 let copy = tempfile::tempfile_in(scratch).ok()?;
                 rustix::fs::ioctl_ficlone(&copy, &file).ok()?;
-                Some((copy, XattrOwner::Open(file.as_fd()).read().ok()?))
+                Some((copy, read_xattrs(XattrOwner::Open(file.as_fd())).ok()?))
             };
             // The reader reports an error that is not one of reflinks.
             let Some(reflink) = reflink() else { break };

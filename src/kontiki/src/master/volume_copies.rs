@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_apiserver::{KubeletConnection, RunningApiServer};
 use kontiki_base::Tasks;
@@ -35,10 +36,8 @@ struct Channel(KubeletConnection);
 #[async_trait]
 impl KubeletChannel for Channel {
     async fn post(&mut self, message: Bytes) -> io::Result<Bytes> {
-        (self
-            .0
-            .post(protocol::PATH, message, protocol::MESSAGE_BYTES_MAX))
-        .await
+        let (path, bytes_max) = (protocol::PATH, protocol::MESSAGE_BYTES_MAX);
+        self.0.request(Method::POST, path, message, bytes_max).await
     }
 }
 

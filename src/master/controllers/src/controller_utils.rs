@@ -27,8 +27,8 @@ pub(crate) use int_or_percent::{Rounding, scaled_value};
 pub(crate) use own_writes::OwnWrites;
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{
-    add_controller_indexer, add_node_indexer, add_pod_indexers, add_pvc_indexer, controlled_by,
-    orphan_pods, pods_on_node, pods_using_pvc,
+    add_controller_indexer, add_node_indexer, add_pod_indexers, controlled_by, orphan_pods,
+    pods_on_node,
 };
 pub(crate) use reconcile_throttle::ReconcileThrottle;
 pub(crate) use revision_history::RevisionHistory;

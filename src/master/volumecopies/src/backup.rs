@@ -92,7 +92,7 @@ impl Cluster {
             None => self.roomiest(&candidates, members[0].name()).await?,
         };
         (self.update_copies(members, |copies| copies.backup_node = Some(node.clone()))).await?;
-        Ok(Site::Node(self.storage.node(&node)))
+        Ok(Site::Node(self.yielding_node(&node)))
     }
 
     /// Backs up volumes of one node at one moment, and records the result. The caller has their
@@ -165,7 +165,7 @@ impl Cluster {
             repositories.push(repository);
         }
         reporter.step("copying");
-        let node = self.storage.node(members[0].node());
+        let node = self.yielding_node(members[0].node());
         let backends = Vec::from_iter(repositories.iter().map(|r| r.backend.clone()));
         let job = Job::Send {
             volumes,
@@ -180,6 +180,8 @@ impl Cluster {
             }
             _ => return Err(node.unexpected()),
         };
+        let belongs = |other: &Member| self.wants_backups(other) && self.is_readable(other);
+        self.require_whole_pods(members, belongs).await?;
         reporter.step("reading the backup back");
         for ((repository, copy), proven) in repositories.iter().zip(&copies).zip(proven) {
             let (opened, tree) = (repository.open(), copy.tree);

@@ -18,18 +18,20 @@ use kontiki_cluster::volume_copies::{
 use kontiki_cluster::volume_operations::{VolumeBackup, VolumeMove, VolumeRestore};
 use kontiki_reconcile::pod::Pod;
 use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volume_indexes::pods_using_pvc;
 use kontiki_reconcile::volumes::{
     PersistentVolume, PersistentVolumeClaim, StorageClass, local_node_affinity,
 };
-use kontiki_reconcile::{Client, EventRecorder, Informer, ObjectRef, PatchKind};
+use kontiki_reconcile::{Client, EventRecorder, Informer, ListParams, ObjectRef, PatchKind};
 use kontiki_volumejobs::protocol::ClaimName;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::bandwidth::Bandwidth;
+use crate::congestion::PathDelays;
 use crate::error::{CopyError, Result};
 use crate::locks::VolumeLocks;
-use crate::nodes::{Access, is_up};
+use crate::nodes::{Access, NodeClient, is_up};
 use crate::planner::NodeState;
 use crate::repositories::BackupStorage;
 
@@ -51,6 +53,7 @@ pub(crate) struct Cluster {
     /// All data passes the leader, so few backups and restores run at a time.
     pub(crate) transfers: Semaphore,
     pub(crate) bandwidth: Bandwidth,
+    pub(crate) delays: Arc<PathDelays>,
     /// The node that gets the restored volumes of each lost one, so that those of one pod meet
     /// again.
     pub(crate) successors: Mutex<HashMap<String, String>>,
@@ -150,20 +153,65 @@ impl Cluster {
 
     /// The pods that use one of the claims, and have not ended.
     pub(crate) fn pods_of(&self, members: &[Member]) -> Vec<Arc<Pod>> {
-        let namespace = members.first().map_or("", |m| &m.claim.metadata.namespace);
-        let mut pods = self.pods.in_namespace(namespace);
-        pods.retain(|pod| {
-            !pod.is_terminated() && members.iter().any(|m| pod.uses_pvc(&m.claim.metadata))
-        });
+        let mut pods = Vec::from_iter(members.iter().flat_map(|m| self.users(&m.claim.metadata)));
+        pods.retain(|pod| !pod.is_terminated());
+        pods.sort_by(|a, b| a.metadata.name.cmp(&b.metadata.name));
+        pods.dedup_by(|a, b| a.metadata.name == b.metadata.name);
         pods
+    }
+
+    /// The pods that use a claim, also those that have ended.
+    pub(crate) fn users(&self, claim: &ObjectMeta) -> Vec<Arc<Pod>> {
+        pods_using_pvc(&self.pods, &claim.namespace, &claim.name)
+    }
+
+    /// The pods that the node of some volumes has for them, from the API itself.
+    pub(crate) async fn list_users(&self, members: &[Member]) -> Result<Vec<Pod>> {
+        let params = ListParams {
+            namespace: members[0].claim.metadata.namespace.clone(),
+            field_selector: format!("spec.nodeName={}", members[0].node()),
+            ..ListParams::default()
+        };
+        let mut pods: Vec<Pod> = self.client.list(known::pods(), params).await?;
+        pods.retain(|pod| members.iter().any(|m| pod.uses_pvc(&m.claim.metadata)));
+        Ok(pods)
+    }
+
+    /// Checks that a copy of `members` lacks no volume of their pods that `belongs` to it. A pod
+    /// may have started since they were chosen, and needs its volumes of one moment.
+    pub(crate) async fn require_whole_pods(
+        &self,
+        members: &[Member],
+        belongs: impl Fn(&Member) -> bool,
+    ) -> Result<()> {
+        for pod in self.list_users(members).await? {
+            let (namespace, name) = (&pod.metadata.namespace, &pod.metadata.name);
+            let all = pod.pvc_names();
+            let mut all = all.flat_map(|claim| self.member_of_claim(namespace, claim));
+            let is_left_out = |other: &Member| members.iter().all(|m| m.name() != other.name());
+            if let Some(other) =
+                all.find(|o| o.node() == pod.node_name && is_left_out(o) && belongs(o))
+            {
+                return Err(CopyError::Waiting(format!(
+                    "the pod {name} also uses the claim {}, which has to be copied at the same moment",
+                    other.claim.metadata.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether its directory can be copied now.
+    pub(crate) fn is_readable(&self, member: &Member) -> bool {
+        member.volume.hold().is_none()
+            && self.lists_directory(member.node(), member.name()) != Some(false)
     }
 
     /// The other local volumes of the pods of a volume, or else those of its last pods. A pod that
     /// has ended counts, as the next one of its CronJob needs the same volumes.
     pub(crate) fn companions(&self, member: &Member) -> BTreeSet<String> {
         let claim = &member.claim.metadata;
-        let mut pods = self.pods.in_namespace(&claim.namespace);
-        pods.retain(|pod| pod.uses_pvc(claim));
+        let pods = self.users(claim);
         if pods.is_empty() {
             return member.copies().companions;
         }
@@ -192,6 +240,12 @@ impl Cluster {
         group.into_values().collect()
     }
 
+    /// A node in a copy for which no pod waits.
+    pub(crate) fn yielding_node(&self, name: &str) -> Arc<NodeClient> {
+        let (storage, delays) = (&self.storage, Some(self.delays.clone()));
+        NodeClient::new(name, &storage.kubelets, &storage.nodes, delays)
+    }
+
     /// The access of a job that stores a copy, and for which no pod waits.
     pub(crate) fn paced(&self) -> Access<'_> {
         Access::Append(Some(&self.bandwidth))
@@ -209,6 +263,10 @@ impl Cluster {
         let class = self.classes.get("", member.claim.class());
         let class = class.filter(|_| member.claim.is_lasting());
         class.map_or(Ok(None), |class| standby_interval(&class))
+    }
+
+    pub(crate) fn wants_standby(&self, member: &Member) -> bool {
+        matches!(self.standby_interval(member), Ok(Some(_)))
     }
 
     pub(crate) fn problem(&self, last: Option<&CopyProblem>, error: &CopyError) -> CopyProblem {

@@ -15,6 +15,7 @@ use kontiki_api::{conditions as list, model};
 use kontiki_base::Backoff;
 use kontiki_cluster::volume_copies::{BACKED_UP, STANDBY_READY, VolumeCopies};
 use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volume_indexes::{add_local_volume_indexer, local_volumes_of};
 use kontiki_reconcile::{Action, CallError, PatchKind, Reconciler, WorkQueue};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,8 +31,6 @@ use crate::progress::Reporter;
 
 /// The index of nodes by the volumes of which they have a second copy.
 const BY_SECOND_COPY: &str = "second-copy";
-/// The index of volumes by their nodes.
-const BY_NODE: &str = "copied-volume-node";
 /// Conditions follow the time and the settings at this interval.
 const RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 /// A longer copy shows its progress in the claim, at this interval.
@@ -62,9 +61,7 @@ pub(crate) fn start(cluster: &Arc<Cluster>, queue: &WorkQueue<String>) {
         &cluster.volumes,
         cluster.storage.nodes.handlers_until(cluster.tasks.token()),
     );
-    volumes.add_indexer(BY_NODE, |v| {
-        Vec::from_iter(v.provisioned_node().map(str::to_owned))
-    });
+    add_local_volume_indexer(volumes);
     nodes.add_indexer(BY_SECOND_COPY, second_copies);
     let q = queue.clone();
     volumes.add_event_handler(move |event| {
@@ -89,7 +86,7 @@ pub(crate) fn start(cluster: &Arc<Cluster>, queue: &WorkQueue<String>) {
             Some((is_up(node), node.is_out_of_service(), lists))
         });
         if has_changed {
-            let own = all.by_index(BY_NODE, &node.metadata.name).into_iter();
+            let own = local_volumes_of(&all, &node.metadata.name).into_iter();
             let listed =
                 parse_directory_names(node.metadata.annotations.get(DIRECTORIES_ANNOTATION));
             let names = own.map(|volume| volume.metadata.name.clone());
@@ -294,17 +291,10 @@ impl VolumeController {
     }
 
     /// The volumes of the same pods that are copied with this one.
-    fn copied_with(
-        &self,
-        member: &Member,
-        is_copied: impl Fn(&VolumeFacts<'_>) -> bool,
-    ) -> Vec<Member> {
+    fn copied_with(&self, member: &Member, is_copied: impl Fn(&Member) -> bool) -> Vec<Member> {
         let mut group = self.cluster.group(member);
         group.retain(|other| {
-            let copies = other.copies();
-            let facts = self.cluster.facts(other, &copies);
-            other.name() == member.name()
-                || is_copied(&facts) && facts.has_directory != Some(false) && !facts.is_held
+            other.name() == member.name() || is_copied(other) && self.cluster.is_readable(other)
         });
         group
     }
@@ -312,7 +302,7 @@ impl VolumeController {
     fn start_step(&self, member: &Member, step: Step) -> Duration {
         let members = match step {
             Step::UpdateStandby => {
-                self.copied_with(member, |facts| facts.standby_interval.is_some())
+                self.copied_with(member, |other| self.cluster.wants_standby(other))
             }
             Step::TakeOver => self.cluster.group(member),
             _ => vec![member.clone()],
@@ -444,7 +434,7 @@ impl Reconciler<String> for VolumeController {
         };
         let backup = match plan_backup(&facts) {
             Next::Now(()) => {
-                let members = self.copied_with(&member, |facts| facts.backup_interval.is_some());
+                let members = self.copied_with(&member, |other| self.cluster.wants_backups(other));
                 self.spawn(
                     (name, Lane::Backup, None),
                     &names(&members),

@@ -6,11 +6,11 @@
 
 use std::time::Duration;
 
+use kontiki_api::Reason;
 use kontiki_api::catalogue::known;
-use kontiki_api::{Reason, model};
 use kontiki_cluster::volume_copies::{Arrival, VolumeCopies};
 use kontiki_reconcile::pod::Pod;
-use kontiki_reconcile::{CallError, DeleteOptions, ListParams};
+use kontiki_reconcile::{CallError, DeleteOptions};
 use kontiki_restic::Id;
 use kontiki_volumejobs::protocol::Job;
 use tokio::time::{Instant, sleep};
@@ -70,20 +70,9 @@ impl Cluster {
     }
 
     pub(crate) async fn end_pod(&self, pod: &Pod, ending: Ending, is_trial: bool) -> Result<()> {
-        let (metadata, pods) = (&pod.metadata, known::pods());
-        let key = (&*metadata.namespace, &*metadata.name);
+        let metadata = &pod.metadata;
         let ended = if ending == Ending::Evict {
-            let eviction = model!(policy_v1::Eviction, {
-                "apiVersion": "policy/v1", "kind": "Eviction",
-                "metadata": {"name": metadata.name, "namespace": metadata.namespace},
-                "deleteOptions": {
-                    "preconditions": {"uid": metadata.uid}, "dryRun"?: is_trial.then_some(["All"]),
-                },
-            });
-            let evicted = self
-                .client
-                .create_subresource(pods, key, "eviction", &eviction);
-            evicted.await.map(drop)
+            self.client.evict(metadata, is_trial).await
         } else if is_trial {
             Ok(())
         } else {
@@ -91,7 +80,8 @@ impl Cluster {
                 grace_period_seconds: (ending == Ending::Force).then_some(0),
                 ..DeleteOptions::for_uid(&metadata.uid)
             };
-            self.client.delete(pods, key.0, key.1, &options).await
+            let (namespace, name) = (&metadata.namespace, &metadata.name);
+            (self.client.delete(known::pods(), namespace, name, &options)).await
         };
         match ended {
             Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
@@ -108,16 +98,10 @@ impl Cluster {
     /// Ends the pods that have a node and use held volumes, and waits until they are gone.
     pub(crate) async fn end_pods(&self, members: &[Member], ending: Ending) -> Result<()> {
         let node = members[0].node();
-        let params = ListParams {
-            namespace: members[0].claim.metadata.namespace.clone(),
-            field_selector: format!("spec.nodeName={node}"),
-            ..ListParams::default()
-        };
         loop {
-            let mut pods: Vec<Pod> = self.client.list(known::pods(), params.clone()).await?;
+            let mut pods = self.list_users(members).await?;
             // The controller of a pod that has just ended replaces it only once it is gone.
             pods.retain(|pod| !pod.is_terminated() || pod.metadata.is_deleting());
-            pods.retain(|pod| members.iter().any(|m| pod.uses_pvc(&m.claim.metadata)));
             if pods.is_empty() {
                 return Ok(());
             }

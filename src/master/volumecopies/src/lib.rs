@@ -15,6 +15,7 @@ mod catalog;
 mod cluster;
 mod conditions;
 mod config;
+mod congestion;
 mod controller;
 mod error;
 mod handover;
@@ -41,6 +42,7 @@ use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_cluster::machines;
 use kontiki_cluster::volume_operations::{volume_backups, volume_moves, volume_restores};
+use kontiki_reconcile::volume_indexes::add_pvc_indexer;
 use kontiki_reconcile::{
     Api, Client, EventRecorder, ListParams, Selection, SharedInformerFactory, WorkQueue,
 };
@@ -101,11 +103,13 @@ pub fn start(
             machines: informers.get(machines(), all(), token),
             locks: locks::VolumeLocks::new(queue.clone()),
             transfers: Semaphore::new(TRANSFERS_MAX),
+            delays: Arc::default(),
             successors: Default::default(),
             bandwidth: bandwidth::Bandwidth::new(storage.config.clone()),
             storage,
             tasks: group.clone(),
         });
+        add_pvc_indexer(&cluster.pods);
         tokio::join!(
             cluster.storage.nodes.wait_for_sync(),
             cluster.volumes.wait_for_sync(),

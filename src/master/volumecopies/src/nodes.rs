@@ -18,9 +18,10 @@ use kontiki_volumejobs::storage::{self, Answered, RemoteBackend};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::bandwidth::Bandwidth;
+use crate::congestion::PathDelays;
 use crate::error::{CopyError, Result};
 use crate::progress::Reporter;
 
@@ -28,6 +29,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A pack passes in this time at 1 Mbit/s, beside three others.
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(5);
 const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A smaller transfer has no pause after it.
+const BULK_BYTES_MIN: usize = 256 << 10;
 /// One more than a job has threads, so that the node always hears of the leader.
 const EXCHANGES: usize = 5;
 
@@ -60,6 +63,8 @@ pub(crate) struct NodeClient {
     kubelets: Arc<dyn Kubelets>,
     nodes: Informer<NodeView>,
     idle: Mutex<Vec<Box<dyn KubeletChannel>>>,
+    /// With it, transfers yield to other traffic.
+    delays: Option<Arc<PathDelays>>,
 }
 
 pub(crate) fn is_up(node: &NodeView) -> bool {
@@ -96,12 +101,14 @@ impl NodeClient {
         name: &str,
         kubelets: &Arc<dyn Kubelets>,
         nodes: &Informer<NodeView>,
+        delays: Option<Arc<PathDelays>>,
     ) -> Arc<NodeClient> {
         Arc::new(NodeClient {
             name: name.to_owned(),
             kubelets: kubelets.clone(),
             nodes: nodes.clone(),
             idle: Mutex::default(),
+            delays,
         })
     }
 
@@ -142,6 +149,22 @@ impl NodeClient {
     }
 
     async fn call(&self, request: &Request, content: Bytes) -> Result<(Reply, Bytes)> {
+        let (start, sent_bytes) = (Instant::now(), content.len());
+        let reply = self.call_at_once(request, content).await?;
+        if let Some(delays) = &self.delays {
+            delays.record(&self.name, start.elapsed());
+            if sent_bytes + reply.1.len() >= BULK_BYTES_MIN {
+                let probe = || async {
+                    let reply = self.call_at_once(&Request::Ping, Bytes::new());
+                    reply.await.is_ok()
+                };
+                delays.pause(&self.name, start.elapsed(), probe).await;
+            }
+        }
+        Ok(reply)
+    }
+
+    async fn call_at_once(&self, request: &Request, content: Bytes) -> Result<(Reply, Bytes)> {
         let is_repeatable = !matches!(request, Request::Exchange { .. });
         let message = protocol::encode(request, &content);
         drop(content);

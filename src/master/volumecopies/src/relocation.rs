@@ -78,11 +78,11 @@ impl Cluster {
             Some(node) => node,
             None => self.roomiest(&candidates, volume).await?,
         };
-        Ok(Site::Node(self.storage.node(&node)))
+        Ok(Site::Node(self.yielding_node(&node)))
     }
 
     async fn relocate(&self, node: &str) -> Result<()> {
-        let (source, token) = (self.storage.node(node), self.tasks.token().child_token());
+        let (source, token) = (self.yielding_node(node), self.tasks.token().child_token());
         let _cancel = token.drop_guard_ref();
         for name in source.repositories().await? {
             let volume = parse_name(&name).map_or("", |(.., volume)| volume);

@@ -92,7 +92,7 @@ impl BackupStorage {
     }
 
     pub(crate) fn node(&self, name: &str) -> Arc<NodeClient> {
-        NodeClient::new(name, &self.kubelets, &self.nodes)
+        NodeClient::new(name, &self.kubelets, &self.nodes, None)
     }
 
     /// The destination, if it is a bucket or on a network file system.

@@ -325,8 +325,8 @@ impl Cluster {
         if let Some(present) = present.filter(|present| named.is_none_or(|n| n == *present)) {
             return Ok(present.to_owned());
         }
-        let mut pods = self.pods.in_namespace(&claim.metadata.namespace);
-        pods.retain(|pod| !pod.is_terminated() && pod.uses_pvc(&claim.metadata));
+        let mut pods = self.users(&claim.metadata);
+        pods.retain(|pod| !pod.is_terminated());
         let mut candidates = self.candidates(&pods, &[claim.class()]);
         let mates = pods.iter().flat_map(|pod| pod.pvc_names());
         let mates = mates.flat_map(|name| self.member_of_claim(&claim.metadata.namespace, name));

@@ -10,7 +10,7 @@ mod node;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -57,6 +57,9 @@ struct Network {
     jobs: Mutex<BTreeMap<String, Arc<VolumeJobs>>>,
     /// The steps until the fault; 0 while it is due, and negative without one.
     steps_left: AtomicI64,
+    /// The requests to the first node that name this volume wait.
+    delayed_volume: Mutex<Option<&'static str>>,
+    has_delayed: AtomicBool,
 }
 
 impl Network {
@@ -79,6 +82,11 @@ impl Kubelets for Arc<Network> {
 #[async_trait]
 impl KubeletChannel for Channel {
     async fn post(&mut self, message: Bytes) -> io::Result<Bytes> {
+        let is_named = |volume: &str| String::from_utf8_lossy(&message).contains(volume);
+        while self.1 == "a" && self.0.delayed_volume.lock().is_some_and(is_named) {
+            self.0.has_delayed.store(true, Ordering::SeqCst);
+            tokio::time::sleep(TICK).await;
+        }
         let jobs = self.0.jobs.lock().get(&self.1).cloned();
         let reply = jobs
             .ok_or(io::ErrorKind::HostUnreachable)?
@@ -124,6 +132,7 @@ struct World {
     fault: Option<Fault>,
     /// The node that is off, and the time of its return.
     outage: Option<(usize, Instant)>,
+    wants_pod: bool,
     pods_created: usize,
     /// The last row that the pod has written, and its node.
     written: (usize, usize),
@@ -133,6 +142,15 @@ struct World {
 
 impl World {
     async fn start(seed: u64, parameters: Value) -> World {
+        let mut world = World::new(seed, parameters);
+        world.elect().await;
+        world
+            .until("the pod runs", |world| world.written.0 > 3)
+            .await;
+        world
+    }
+
+    fn new(seed: u64, parameters: Value) -> World {
         // Each copy syncs its file system.
         let disks = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let (api, network) = (FakeApi::default(), Arc::new(Network::default()));
@@ -156,7 +174,7 @@ impl World {
             let is_step = request.verb != Verb::Get && request.resource.plural != "events";
             (is_step && steps.is_step_fatal()).then(|| CallError::Malformed("cut off".into()))
         });
-        let mut world = World {
+        World {
             seed,
             _disks: disks,
             api,
@@ -166,15 +184,11 @@ impl World {
             cluster: "first",
             fault: None,
             outage: None,
+            wants_pod: true,
             pods_created: 0,
             written: (0, 0),
             may_go_back_to: None,
-        };
-        world.elect().await;
-        world
-            .until("the pod runs", |world| world.written.0 > 3)
-            .await;
-        world
+        }
     }
 
     async fn elect(&mut self) {
@@ -258,7 +272,7 @@ impl World {
             usable[0].filter(|node| usable[0] == usable[1] && power(node) == Some(Power::On));
         let is_replaced = match node {
             Some(node) => power(node) == Some(Power::Fenced),
-            None => pod.is_none() || usable.is_some(),
+            None => self.wants_pod && (pod.is_none() || usable.is_some()),
         };
         if !is_replaced {
             return pod;
@@ -480,6 +494,32 @@ async fn all_volumes_of_a_pod_go_to_their_standbys_if_one_is_lost() {
         .until("the pod runs elsewhere", |world| world.written.1 != 0)
         .await;
     world.settle().await;
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_that_began_before_the_pod_becomes_no_standby_of_its_own() {
+    let mut world = World::new(0, json!({"standbyInterval": "1m"}));
+    *world.network.delayed_volume.lock() = Some(VOLUMES[1]);
+    world.wants_pod = false;
+    world.elect().await;
+    let has_begun = |world: &World| {
+        has_standby(&world.copies()[0]) && world.network.has_delayed.load(Ordering::SeqCst)
+    };
+    world.until("both copies have begun", has_begun).await;
+    world.wants_pod = true;
+    world.until("the pod runs", |w| w.written.0 > 3).await;
+    *world.network.delayed_volume.lock() = None;
+    world
+        .until("there is a standby", |w| w.copies().iter().all(has_standby))
+        .await;
+    let [data, log] = world.copies().map(|copies| copies.standby);
+    assert_eq!(data, log);
+    world.set_power(0, Power::Fenced).await;
+    world.may_go_back_to = Some(3);
+    world
+        .until("the pod runs elsewhere", |world| world.written.1 != 0)
+        .await;
     world.stop().await;
 }
 

@@ -43,10 +43,11 @@ impl Cluster {
     ) -> Result<Vec<Id>> {
         let token = self.tasks.token().child_token();
         let _cancel = token.drop_guard_ref();
-        let (source, target) = (
-            self.storage.node(members[0].node()),
-            self.storage.node(target),
-        );
+        let is_urgent = moment_wanted == Moment::Stopped;
+        let [source, target] = [members[0].node(), target].map(|name| match is_urgent {
+            true => self.storage.node(name),
+            false => self.yielding_node(name),
+        });
         let start = std::time::Instant::now();
         let bases = prepare(&target, members, reporter).await?;
         let step = reporter.status().message;
@@ -62,7 +63,6 @@ impl Cluster {
             volumes: volumes.collect(),
             moment: moment_wanted,
         };
-        let is_urgent = moment_wanted == Moment::Stopped;
         let access = if is_urgent {
             Access::Append(None)
         } else {
@@ -78,6 +78,13 @@ impl Cluster {
             }
             _ => return Err(source.unexpected()),
         };
+        if moment_wanted == Moment::Frozen {
+            // The standby of a lost volume keeps its moment, so the others keep theirs.
+            let has_standby = |m: &Member| m.copies().standby.is_some_and(|s| s.time.is_some());
+            let belongs =
+                |m: &Member| self.wants_standby(m) && (self.is_readable(m) || has_standby(m));
+            self.require_whole_pods(members, belongs).await?;
+        }
         let time = Timestamp::from_second(time.as_second()).ok();
         let time = time.filter(|_| moment_wanted != Moment::Any);
         let differences = names(members).into_iter().zip(&copies);

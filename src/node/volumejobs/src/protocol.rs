@@ -35,6 +35,8 @@ pub enum Request {
         area: Area,
         operation: StorageOperation,
     },
+    /// Asks for [`Reply::Done`], to measure a round trip.
+    Ping,
     /// Asks for [`Reply::Inspected`].
     Inspect { volume: String },
     /// Asks for [`Reply::Repositories`].

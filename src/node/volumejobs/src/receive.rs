@@ -3,6 +3,7 @@
 //! A difference is applied only once all of it has arrived, and is recorded before. So a second
 //! copy is at one moment, or can be brought to the next without its source.
 
+use std::iter::zip;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ const FORMAT: u32 = 1;
 struct CopyState {
     format: u32,
     standby: Option<SecondCopy>,
+    /// It is due once another volume of its copy has accepted its own.
+    offered: Option<Difference>,
     /// The second copy may be between `standby` and this.
     pending: Option<Difference>,
     restored: Option<Id>,
@@ -81,8 +84,39 @@ impl<'a> Receiver<'a> {
         Ok(())
     }
 
-    /// Completes the second copy, and returns it.
-    pub(crate) fn prepare(&mut self) -> Result<Option<SecondCopy>, JobError> {
+    /// Applies the differences of one copy. If that is interrupted, [`Receiver::prepare_all`]
+    /// applies all of them or none.
+    pub(crate) fn receive_all(
+        all: &mut [Receiver<'_>],
+        differences: &[Difference],
+        priority: Priority,
+    ) -> Result<(), JobError> {
+        zip(&*all, differences).try_for_each(|(to, difference)| to.check(difference))?;
+        for (to, difference) in zip(&mut *all, differences).skip(1) {
+            to.record(|state| state.offered = Some(difference.clone()))?;
+        }
+        zip(&mut *all, differences).try_for_each(|(to, difference)| to.accept(difference))?;
+        (all.iter_mut()).try_for_each(|to| to.apply_pending(priority))
+    }
+
+    /// Completes the second copies, and returns them.
+    pub(crate) fn prepare_all(
+        all: &mut [Receiver<'_>],
+    ) -> Result<Vec<Option<SecondCopy>>, JobError> {
+        // Each copy has its own key.
+        let accepted = all.iter().filter_map(|to| to.state.pending.as_ref());
+        let accepted = Vec::from_iter(accepted.map(|difference| difference.key.clone()));
+        for to in &mut *all {
+            match to.state.offered.clone() {
+                Some(offered) if accepted.contains(&offered.key) => to.accept(&offered)?,
+                Some(_) => to.record(|state| state.offered = None)?,
+                None => {}
+            }
+        }
+        all.iter_mut().map(Receiver::prepare).collect()
+    }
+
+    fn prepare(&mut self) -> Result<Option<SecondCopy>, JobError> {
         match self.apply_pending(Priority::Normal) {
             Err(error) if self.state.pending.is_some() => return Err(error),
             _ => remove_tree(&self.paths.incoming)?,
@@ -96,7 +130,7 @@ impl<'a> Receiver<'a> {
     }
 
     /// Checks that a difference can be applied.
-    pub(crate) fn check(&self, difference: &Difference) -> Result<(), JobError> {
+    fn check(&self, difference: &Difference) -> Result<(), JobError> {
         let base = difference.summary.base;
         if base.is_some() && base != self.state.standby.map(|copy| copy.tree) {
             return Err(JobError::OtherCopy(self.volume.into()));
@@ -110,11 +144,11 @@ impl<'a> Receiver<'a> {
     }
 
     /// From now on, the second copy is usable only once the difference is applied.
-    pub(crate) fn accept(&mut self, difference: &Difference) -> Result<(), JobError> {
-        self.record(|state| state.pending = Some(difference.clone()))
+    fn accept(&mut self, difference: &Difference) -> Result<(), JobError> {
+        self.record(|state| (state.offered, state.pending) = (None, Some(difference.clone())))
     }
 
-    pub(crate) fn apply_pending(&mut self, priority: Priority) -> Result<(), JobError> {
+    fn apply_pending(&mut self, priority: Priority) -> Result<(), JobError> {
         let Some(difference) = self.state.pending.clone() else {
             return Ok(());
         };

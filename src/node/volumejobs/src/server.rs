@@ -167,6 +167,7 @@ impl VolumeJobs {
     pub async fn handle(self: &Arc<Self>, message: Bytes) -> Bytes {
         let (reply, content) = match protocol::decode(&message) {
             Err(e) => (failed(&e), Bytes::new()),
+            Ok((Request::Ping, _)) => (Reply::Done, Bytes::new()),
             Ok((Request::Start { number, job }, _)) => (self.start(number, job), Bytes::new()),
             Ok((Request::Exchange { number, answer }, content)) => {
                 let job = self.jobs.lock().get(&number).cloned();
@@ -232,7 +233,9 @@ impl VolumeJobs {
                 self.host.directories_changed();
                 Reply::Done
             }
-            Request::Start { .. } | Request::Exchange { .. } => unreachable!("they do not block"),
+            Request::Ping | Request::Start { .. } | Request::Exchange { .. } => {
+                unreachable!("they do not block")
+            }
         };
         Ok((reply, Bytes::new()))
     }
@@ -345,20 +348,17 @@ impl VolumeJobs {
                 return sender.run(&Vec::from_iter(repositories));
             }
             Job::Prepare { volumes } => {
-                let copies = volumes.iter().map(|volume| receiver(volume)?.prepare());
-                return Ok(Outcome::Copies(copies.collect::<Result<_, _>>()?));
+                let all: Result<Vec<_>, _> = volumes.iter().map(|v| receiver(v)).collect();
+                return Ok(Outcome::Copies(Receiver::prepare_all(&mut all?)?));
             }
             Job::Receive {
                 differences,
                 is_urgent,
             } => {
                 let priority = [Priority::Background, Priority::Normal][usize::from(*is_urgent)];
-                let all = differences.iter().map(|d| Ok((receiver(&d.volume)?, d)));
-                let mut all = all.collect::<Result<Vec<_>, JobError>>()?;
-                // The volumes of a pod advance together.
-                all.iter().try_for_each(|(to, d)| to.check(d))?;
-                all.iter_mut().try_for_each(|(to, d)| to.accept(d))?;
-                (all.iter_mut()).try_for_each(|(to, _)| to.apply_pending(priority))?;
+                let all = differences.iter().map(|d| receiver(&d.volume));
+                let mut all = all.collect::<Result<Vec<_>, _>>()?;
+                Receiver::receive_all(&mut all, differences, priority)?;
             }
             Job::Restore {
                 volume,

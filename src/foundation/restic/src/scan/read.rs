@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use kontiki_base::inodes::XattrOwner;
 use parking_lot::Mutex;
 use rustix::fs::{self, FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
@@ -21,7 +22,7 @@ use crate::id::Id;
 use crate::index::BlobKind;
 use crate::manifest::Fingerprints;
 use crate::packer::{PackWriter, Packer};
-use crate::paths::{PlaceOpener, XattrOwner, ensure_room};
+use crate::paths::{PlaceOpener, ensure_room, read_xattrs};
 use crate::tree::{Content, Node, Xattrs};
 use crate::work::{Priority, in_parallel};
 
@@ -263,7 +264,7 @@ impl ReadWorker<'_> {
             return Ok(None);
         };
         let xattrs = match part.blocks.start {
-            0 => XattrOwner::Open(file.as_fd()).read().map_err(failed)?,
+            0 => read_xattrs(XattrOwner::Open(file.as_fd())).map_err(failed)?,
             _ => Xattrs::default(),
         };
         let has_holes = (stat.st_blocks as u64) * 512 < node.status.size;

@@ -5,13 +5,14 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Instant;
 
+use kontiki_base::inodes::{XattrOwner, open_dir};
 use rustix::fs::{self, AtFlags, Dir, FileType, Stat};
 use rustix::io::Errno;
 
 use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::manifest::{Manifest, ROOT_NAME};
-use crate::paths::{Places, XattrOwner, open_dir, proc_path};
+use crate::paths::{Places, proc_path, read_xattrs};
 use crate::tree::{Content, DEPTH_MAX, Directory, FileTime, Node, Status, Xattrs};
 use crate::work::Progress;
 
@@ -107,7 +108,7 @@ fn directory_node(name: &[u8], directory: &OwnedFd) -> rustix::io::Result<Node> 
     Ok(Node {
         name: name.into(),
         status: status_of(&fs::fstat(directory)?),
-        xattrs: XattrOwner::Open(directory.as_fd()).read()?,
+        xattrs: read_xattrs(XattrOwner::Open(directory.as_fd()))?,
         // `Draft::finish` replaces it.
         content: Content::Fifo,
     })
@@ -275,7 +276,7 @@ fn special_node(parent: &OwnedFd, name: &[u8], stat: &Stat) -> rustix::io::Resul
     Ok(Node {
         name: name.into(),
         status: status_of(stat),
-        xattrs: XattrOwner::Path(&proc_path(parent.as_fd(), name)).read()?,
+        xattrs: read_xattrs(XattrOwner::Path(&proc_path(parent.as_fd(), name)))?,
         content: match FileType::from_raw_mode(stat.st_mode) {
             FileType::Symlink => {
                 Content::Symlink(fs::readlinkat(parent, name, [])?.into_bytes().into())

@@ -1,4 +1,4 @@
-//! Informer indexes of objects by controller, and of pods by node and PersistentVolumeClaim.
+//! Informer indexes of objects by controller, and of pods by node.
 
 use std::sync::Arc;
 
@@ -12,8 +12,6 @@ const BY_CONTROLLER: &str = "controller";
 const ORPHANS: &str = "orphans";
 /// Pods by the name of their node.
 const BY_NODE: &str = "node";
-/// Pods by the namespaces and names of their claims.
-const BY_CLAIM: &str = "claim";
 
 /// Adds the indexes that [`controlled_by`] and [`orphan_pods`] read.
 pub(crate) fn add_pod_indexers(pods: &Informer<Pod>) {
@@ -52,23 +50,4 @@ pub(crate) fn add_node_indexer(pods: &Informer<Pod>) {
 /// The pods that are assigned to a node.
 pub(crate) fn pods_on_node(pods: &Informer<Pod>, node: &str) -> Vec<Arc<Pod>> {
     pods.by_index(BY_NODE, node)
-}
-
-/// Adds the index that [`pods_using_pvc`] reads.
-pub(crate) fn add_pvc_indexer(pods: &Informer<Pod>) {
-    pods.add_indexer(BY_CLAIM, |p| {
-        let claims = p.pvc_names();
-        claims
-            .map(|c| claim_key(&p.metadata.namespace, c))
-            .collect()
-    });
-}
-
-/// The pods that use a claim.
-pub(crate) fn pods_using_pvc(pods: &Informer<Pod>, namespace: &str, claim: &str) -> Vec<Arc<Pod>> {
-    pods.by_index(BY_CLAIM, &claim_key(namespace, claim))
-}
-
-fn claim_key(namespace: &str, name: &str) -> String {
-    format!("{namespace}/{name}")
 }

@@ -17,6 +17,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PodPhase;
 use kontiki_api::model;
 use kontiki_base::Clock;
+use kontiki_reconcile::volume_indexes::{add_pvc_indexer, pods_using_pvc};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, EventType, Informer, InformerEvent, ObjectRef, Reconciler,
     WorkQueue, run,
@@ -26,7 +27,7 @@ use sha2::{Digest, Sha256};
 
 use crate::cached_client::CachedClient;
 use crate::context::ControllerContext;
-use crate::controller_utils::{add_node_indexer, add_pvc_indexer, pods_on_node, pods_using_pvc};
+use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::monitored_resources::builtin_resource;
 use crate::views::{
     CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,

@@ -7,13 +7,13 @@ use kontiki_api::model;
 use kontiki_json::Value;
 use kontiki_model::core_v1::{self, PersistentVolumeClaimTemplate};
 use kontiki_model::{Field, metadata};
+use kontiki_reconcile::volume_indexes::{add_pvc_indexer, pods_using_pvc};
 use kontiki_reconcile::{
     Action, CallError, EventRecorder, Informer, InformerEvent, ObjectRef, Reconciler, WorkQueue,
 };
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
-use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolumeClaim, Pod};
 
 const WORKERS: usize = 4;

@@ -8,13 +8,14 @@ use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumeReclaimPolicy;
 use kontiki_api::local_volumes::{COPY_SOURCE_ANNOTATION, CopyResult, VOLUME_NAME_PREFIX};
 use kontiki_api::{ObjectMeta, model};
+use kontiki_reconcile::volume_indexes::{add_local_volume_indexer, local_volumes_of};
 use kontiki_reconcile::{Action, CallError, EventRecorder, ObjectRef, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, queue_of};
 use crate::storage::local_volume_loss;
 use crate::storage::local_volume_requests::{
-    BY_NODE, DirectoryRequests, DirectoryResults, directory_copy_request,
+    DirectoryRequests, DirectoryResults, directory_copy_request,
 };
 use crate::views::{NodeView, PersistentVolume};
 
@@ -30,9 +31,7 @@ struct LocalVolumeController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let volumes = context.cached_client::<PersistentVolume>(known::persistentvolumes(), NAME);
-    volumes.add_indexer(BY_NODE, |v| {
-        Vec::from_iter(v.provisioned_node().map(str::to_owned))
-    });
+    add_local_volume_indexer(&volumes);
     let nodes = context.cached_client::<NodeView>(known::nodes(), NAME);
     // The keys are node names.
     let queue = queue_of(&volumes, |v| v.provisioned_node().map(str::to_owned));
@@ -103,7 +102,7 @@ impl Reconciler<String> for LocalVolumeController {
         let node = self.nodes.get("", name);
         let results = node.as_deref().map(DirectoryResults::from_node);
         let mut requests = DirectoryRequests::default();
-        for volume in self.volumes.by_index(BY_NODE, name) {
+        for volume in local_volumes_of(&self.volumes, name) {
             let directory = volume.metadata.name.clone();
             let metadata = match plan(&volume, results.as_ref()) {
                 None => continue,

@@ -18,8 +18,6 @@ use crate::views::{NodeView, PersistentVolume};
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further
 /// requests wait, because annotations are limited in size.
 const REQUESTS_MAX: usize = 64;
-/// The index of volumes by [`PersistentVolume::provisioned_node`].
-pub(crate) const BY_NODE: &str = "local-volume-node";
 
 /// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use kontiki_api::conditions::{self, Condition};
 use kontiki_api::core_v1::{ConditionStatus, PersistentVolumeClaimPhase};
 use kontiki_api::{Feature, model};
 use kontiki_json::Value;
+use kontiki_reconcile::volume_indexes::pods_using_pvc;
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::pods_using_pvc;
 use crate::views::{PersistentVolumeClaim, Pod};
 
 const FEATURE: Feature = Feature::named("PersistentVolumeClaimUnusedSinceTime");

@@ -6,11 +6,11 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::PersistentVolumePhase;
+use kontiki_reconcile::volume_indexes::{add_pvc_indexer, pods_using_pvc};
 use kontiki_reconcile::{Action, CallError, Informer, Reconciler, View, WorkQueue};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of};
-use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolume, PersistentVolumeClaim, Pod};
 use crate::writes::remove_finalizers_patch;
 

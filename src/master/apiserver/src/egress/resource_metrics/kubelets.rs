@@ -5,16 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{HOST, HeaderValue};
-use http::{Request, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
+use http::Method;
 use kontiki_model::core_v1::{ConditionStatus, Node, NodeConditionType};
 
 use kontiki_api::ObjectReader;
 use kontiki_cost::Mutex;
 use kontiki_json::Value;
 
-use crate::egress::streams::{self, StreamProxy, StreamUpstream, UpstreamConnection};
+use crate::egress::kubelet_connection::KubeletConnection;
+use crate::egress::streams::{self, StreamProxy, StreamUpstream};
 
 /// The timeout of a scrape.
 const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
@@ -27,7 +26,7 @@ pub(crate) struct KubeletConnections {
     /// it connects to.
     pub(super) streams: Arc<StreamProxy>,
     /// The idle connections by node.
-    idle: Mutex<HashMap<String, UpstreamConnection>>,
+    idle: Mutex<HashMap<String, KubeletConnection>>,
 }
 
 /// The kubelets of all nodes whose `Ready` condition is not `Unknown`.
@@ -66,13 +65,13 @@ impl KubeletConnections {
     pub(crate) async fn scrape(&self, kubelet: StreamUpstream) -> Result<Bytes, String> {
         let exchange = async {
             let idle = self.idle.lock().remove(&kubelet.node);
-            if let Some(connection) = idle.filter(|c| !c.is_closed())
+            if let Some(connection) = idle
                 && let Ok(text) = self.request(&kubelet, connection).await
             {
                 return Ok(text);
             }
-            let connection = self.streams.connect(&kubelet).await;
-            let connection = connection.map_err(|e| kontiki_api::ApiError::from(e).to_string())?;
+            let connection = KubeletConnection::to(&self.streams, &kubelet).await;
+            let connection = connection.map_err(|e| e.to_string())?;
             self.request(&kubelet, connection).await
         };
         let response = tokio::time::timeout(KUBELET_TIME_MAX, exchange).await;
@@ -82,20 +81,10 @@ impl KubeletConnections {
     async fn request(
         &self,
         kubelet: &StreamUpstream,
-        mut connection: UpstreamConnection,
+        mut connection: KubeletConnection,
     ) -> Result<Bytes, String> {
-        connection.ready().await.map_err(|e| e.to_string())?;
-        let mut request = Request::new(Empty::new().map_err(|never| match never {}).boxed());
-        *request.uri_mut() = http::Uri::try_from(&kubelet.path).map_err(|e| e.to_string())?;
-        let host = HeaderValue::from_bytes(kubelet.node.as_bytes()).map_err(|e| e.to_string())?;
-        request.headers_mut().insert(HOST, host);
-        let response = connection.send_request(request).await;
-        let (head, body) = response.map_err(|e| e.to_string())?.into_parts();
-        if head.status != StatusCode::OK {
-            return Err(format!("it answers {}", head.status));
-        }
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let text = body.map_err(|e| e.to_string())?.to_bytes();
+        let text = connection.request(Method::GET, &kubelet.path, Bytes::new(), RESPONSE_BYTES_MAX);
+        let text = text.await.map_err(|e| e.to_string())?;
         let mut idle = self.idle.lock();
         idle.insert(kubelet.node.clone(), connection);
         Ok(text)
