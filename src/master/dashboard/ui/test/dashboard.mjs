@@ -196,12 +196,13 @@ await runAll({
     await viewer.close();
   },
 
+  // The cluster's probe pod may be on the node at any time.
   async "a node is drained"() {
     await go(page, "/nodes/worker-1");
     await press(page, "Drain");
     await page
       .getByRole("dialog")
-      .getByText(/evicts \d+ pods: default\/outsider, shop\//)
+      .getByText(/evicts \d+ pods: default\/outsider, (kube-system\/kontiki-probe, )?shop\//)
       .waitFor();
     await inspect(page, "drain");
     await press(page.getByRole("dialog"), "Drain");
@@ -209,7 +210,7 @@ await runAll({
     await kubectl("delete pod outsider");
     await press(page.getByRole("dialog"), "Drain");
     await page.getByRole("dialog").waitFor({ state: "detached" });
-    assert.equal(await kubectl("get pods -A --field-selector spec.nodeName=worker-1 -o name"), "");
+    assert.equal(await kubectl("get pods -A --field-selector spec.nodeName=worker-1,metadata.name!=kontiki-probe -o name"), "");
     await act("Uncordon");
     await see(page, "No problems found");
   },
