@@ -26,6 +26,7 @@ use kontiki_json::{Value, json};
 use kontiki_pki::EncryptionKey;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{CallError, Selection, Verb};
+use kontiki_volumejobs::protocol::{self, Job, Request};
 use kontiki_volumejobs::{Layout, VolumeJobs};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -57,7 +58,7 @@ struct Network {
     jobs: Mutex<BTreeMap<String, Arc<VolumeJobs>>>,
     /// The steps until the fault; 0 while it is due, and negative without one.
     steps_left: AtomicI64,
-    /// The requests to the first node that name this volume wait.
+    /// The jobs that would send this volume wait.
     delayed_volume: Mutex<Option<&'static str>>,
     has_delayed: AtomicBool,
 }
@@ -82,8 +83,18 @@ impl Kubelets for Arc<Network> {
 #[async_trait]
 impl KubeletChannel for Channel {
     async fn post(&mut self, message: Bytes) -> io::Result<Bytes> {
-        let is_named = |volume: &str| String::from_utf8_lossy(&message).contains(volume);
-        while self.1 == "a" && self.0.delayed_volume.lock().is_some_and(is_named) {
+        let sent = match protocol::decode(&message) {
+            Ok((
+                Request::Start {
+                    job: Job::Send { volumes, .. },
+                    ..
+                },
+                _,
+            )) => volumes,
+            _ => Vec::new(),
+        };
+        let is_sent = |volume: &str| sent.iter().any(|sent| sent.volume == volume);
+        while self.0.delayed_volume.lock().is_some_and(is_sent) {
             self.0.has_delayed.store(true, Ordering::SeqCst);
             tokio::time::sleep(TICK).await;
         }
