@@ -92,11 +92,24 @@ impl<'a> Receiver<'a> {
         priority: Priority,
     ) -> Result<(), JobError> {
         zip(&*all, differences).try_for_each(|(to, difference)| to.check(difference))?;
-        for (to, difference) in zip(&mut *all, differences).skip(1) {
-            to.record(|state| state.offered = Some(difference.clone()))?;
-        }
-        zip(&mut *all, differences).try_for_each(|(to, difference)| to.accept(difference))?;
+        Receiver::accept_all(all, differences).try_for_each(|written| written)?;
         (all.iter_mut()).try_for_each(|to| to.apply_pending(priority))
+    }
+
+    /// The writes with which all accept their differences. The first acceptance decides for all.
+    fn accept_all(
+        all: &mut [Receiver<'_>],
+        differences: &[Difference],
+    ) -> impl Iterator<Item = Result<(), JobError>> {
+        let offers = (1..all.len()).map(|index| (index, true));
+        let writes = offers.chain((0..all.len()).map(|index| (index, false)));
+        writes.map(move |(index, is_offer)| {
+            let (to, difference) = (&mut all[index], &differences[index]);
+            match is_offer {
+                true => to.record(|state| state.offered = Some(difference.clone())),
+                false => to.accept(difference),
+            }
+        })
     }
 
     /// Completes the second copies, and returns them.
@@ -304,3 +317,6 @@ impl<'a> Receiver<'a> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

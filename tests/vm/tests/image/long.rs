@@ -17,7 +17,9 @@ use super::{SingleNode, VM_LIFETIME_MAX};
 mod metal;
 mod out_of_memory;
 mod restore;
+mod site;
 mod upgrade;
+mod volumes;
 
 /// The timeout of operations in a running cluster.
 pub(super) const CLUSTER_TIMEOUT: Duration = Duration::from_secs(400);
