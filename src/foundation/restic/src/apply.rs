@@ -148,7 +148,7 @@ fn owner(node: &Node) -> (Option<Uid>, Option<Gid>) {
     (uid, (gid != u32::MAX).then(|| Gid::from_raw(gid)))
 }
 
-fn is_zero(bytes: &[u8]) -> bool {
+pub(crate) fn is_zero(bytes: &[u8]) -> bool {
     bytes
         .chunks(PAGE_BYTES)
         .all(|c| *c == [0; PAGE_BYTES][..c.len()])
@@ -389,11 +389,10 @@ impl<'a> Plan<'a> {
                     for same in near.chunk_by(|a, b| a.blob == b.blob) {
                         let block = decoder.decode((same[0].pack, same[0].blob), &part, start)?;
                         // Reading it back then needs no second SHA-256.
-                        if block.len() as u64 == self.block_bytes {
+                        let id = same[0].blob.id;
+                        if block.len() as u64 == self.block_bytes && id.fingerprint().is_none() {
                             let fingerprint = XxHash3_128::oneshot(&block);
-                            self.fingerprints
-                                .write()
-                                .insert(same[0].blob.id, fingerprint);
+                            self.fingerprints.write().insert(id, fingerprint);
                         }
                         self.write_all(same, &block, &mut opener, &mut last)?;
                         (options.progress).advance((block.len() * same.len()) as u64);

@@ -1,12 +1,17 @@
-//! [`Id`]: the SHA-256 that names a blob or a file.
+//! [`Id`]: the name of a blob or a file.
 
 use std::fmt;
 use std::str::FromStr;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use twox_hash::XxHash3_128;
 
-/// The SHA-256 of a blob, or of a file of a repository.
+/// The start of an id that is no SHA-256.
+const FINGERPRINT_MARK: [u8; 8] = *b"kontiki1";
+
+/// The SHA-256 of a blob, or of a file of a repository. Only the blocks of a difference, which
+/// restic never reads, have cheaper names.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Id(pub(crate) [u8; 32]);
 
@@ -16,6 +21,27 @@ impl Id {
         let mut id = Id::default();
         id.0.copy_from_slice(digest(&SHA256, content).as_ref());
         id
+    }
+
+    /// A new name for a block with this XXH3 hash. Its random part keeps blocks apart whose hashes
+    /// were made to collide.
+    pub(crate) fn with_fingerprint(fingerprint: u128) -> Id {
+        let mut id = Id(rand::random());
+        id.0[..8].copy_from_slice(&FINGERPRINT_MARK);
+        id.0[16..].copy_from_slice(&fingerprint.to_le_bytes());
+        id
+    }
+
+    pub(crate) fn fingerprint(&self) -> Option<u128> {
+        let bytes = self.0.strip_prefix(&FINGERPRINT_MARK)?.last_chunk()?;
+        Some(u128::from_le_bytes(*bytes))
+    }
+
+    pub(crate) fn is_name_of(&self, content: &[u8]) -> bool {
+        match self.fingerprint() {
+            Some(fingerprint) => XxHash3_128::oneshot(content) == fingerprint,
+            None => Id::of(content) == *self,
+        }
     }
 
     /// The first eight digits, as restic prints them.

@@ -226,7 +226,8 @@ impl BlobDecoder<'_> {
                 self.decompressor.decompress(&content, length).ok()
             }
         });
-        let is_whole = |c: &Vec<u8>| c.len() as u64 == blob.content_bytes() && Id::of(c) == blob.id;
+        let is_whole =
+            |c: &Vec<u8>| c.len() as u64 == blob.content_bytes() && blob.id.is_name_of(c);
         let file = FileKind::Pack.file(*pack);
         (content.filter(is_whole)).ok_or_else(|| damaged(file, "is changed, or has another key"))
     }

@@ -60,6 +60,7 @@ pub struct Copier<'a> {
     /// The last pass. The repository or the base has all of its blocks.
     latest: Option<Manifest>,
     base: Option<Id>,
+    is_difference: bool,
     has_passed: bool,
     fingerprints: Fingerprints,
 }
@@ -107,11 +108,13 @@ impl<'a> Copier<'a> {
             fingerprints: previous.as_ref().map_or_default(|m| m.fingerprints.clone()),
             latest: previous,
             base: None,
+            is_difference: false,
             has_passed: false,
         })
     }
 
-    /// Stores only what [`crate::apply`] needs for a directory that equals `base`.
+    /// Stores only what [`crate::apply`] needs for a directory that equals `base`. restic cannot
+    /// read the result.
     pub fn difference(
         directory: &Path,
         repository: &Repository,
@@ -129,6 +132,7 @@ impl<'a> Copier<'a> {
             base: base.as_ref().map(Manifest::tree),
             fingerprints: base.as_ref().map_or_default(|m| m.fingerprints.clone()),
             latest: base,
+            is_difference: true,
             has_passed: false,
         })
     }
@@ -169,6 +173,7 @@ impl<'a> Copier<'a> {
             block_bytes: self.block_bytes(&draft),
             output: Output::Packs(&self.packer),
             fingerprints: &self.fingerprints,
+            is_difference: self.is_difference,
             priority,
             is_still,
             reflinks: &HashMap::new(),
@@ -197,6 +202,7 @@ impl<'a> Copier<'a> {
             block_bytes,
             output: Output::Spool(&self.packer, &spool, scratch),
             fingerprints: &self.fingerprints,
+            is_difference: self.is_difference,
             priority: Priority::Normal,
             is_still: true,
             reflinks: &HashMap::new(),
@@ -290,6 +296,7 @@ impl Capture<'_> {
             block_bytes: self.block_bytes,
             output: Output::Packs(&copier.packer),
             fingerprints: &copier.fingerprints,
+            is_difference: copier.is_difference,
             priority: Priority::Background,
             is_still: true,
             reflinks: &self.reflinks,
@@ -340,6 +347,7 @@ pub fn verify(
         block_bytes: manifest.block_bytes,
         output: Output::Nowhere,
         fingerprints: &manifest.fingerprints,
+        is_difference: false,
         priority,
         is_still: true,
         reflinks: &HashMap::new(),

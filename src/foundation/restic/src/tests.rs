@@ -293,17 +293,26 @@ fn verification_finds_a_changed_byte() {
     let bench = Bench::new();
     fs::create_dir(bench.path("source/base")).expect("created");
     fs::write(bench.path("source/base/table"), "rows").expect("written");
-    let (_, copy, _) = bench.back_up(None);
-    let mut manifest = bench.apply("backups", &copy, None).expect("restored");
-    fs::write(bench.path("target/base/table"), "rowz").expect("written");
-    let verified = verify(
-        &bench.path("target"),
-        &mut manifest,
-        None,
-        Priority::Normal,
-        &bench.progress,
-    );
-    assert!(matches!(verified, Err(Error::Differs(path)) if path == *"base/table"));
+    let (source, repository) = (bench.path("source"), bench.repository("difference"));
+    let mut copier = Copier::difference(&source, &repository, None, &bench.progress).expect("open");
+    copier.pass(Priority::Normal, true).expect("copied");
+    let difference = copier.finish(None).expect("stored").1;
+    for (name, copy) in [
+        ("backups", bench.back_up(None).1),
+        ("difference", difference),
+    ] {
+        let mut manifest = bench.apply(name, &copy, None).expect("restored");
+        fs::write(bench.path("target/base/table"), "rowz").expect("written");
+        let target = bench.path("target");
+        let verified = verify(
+            &target,
+            &mut manifest,
+            None,
+            Priority::Normal,
+            &bench.progress,
+        );
+        assert!(matches!(verified, Err(Error::Differs(path)) if path == *"base/table"));
+    }
 }
 
 #[test]
@@ -334,7 +343,7 @@ fn a_directory_that_is_swapped_for_a_link_never_leads_out_of_the_volume() {
         }
     });
     let index = repository.index().expect("an index");
-    assert!(index.keys().all(|(_, id)| id != Id::of(b"secret")));
+    assert!(index.keys().all(|(_, id)| !id.is_name_of(b"secret")));
 }
 
 #[test]

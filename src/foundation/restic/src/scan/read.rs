@@ -17,6 +17,7 @@ use rustix::io::Errno;
 use twox_hash::XxHash3_128;
 
 use super::walk::{ChangedFile, Draft, Walk, is_gone, status_of};
+use crate::apply::is_zero;
 use crate::error::{Error, Result};
 use crate::id::Id;
 use crate::index::BlobKind;
@@ -99,6 +100,8 @@ pub(super) struct Reader<'a> {
     pub(super) block_bytes: u64,
     pub(super) output: Output<'a>,
     pub(super) fingerprints: &'a Fingerprints,
+    /// Whether new blocks need no SHA-256.
+    pub(super) is_difference: bool,
     pub(super) priority: Priority,
     /// Whether nothing may change meanwhile.
     pub(super) is_still: bool,
@@ -317,16 +320,23 @@ impl ReadWorker<'_> {
     }
 
     fn id_of_block(&self, previous: Option<&Id>, node: &Node) -> Id {
-        if node.status.size <= self.reader.block_bytes {
-            return Id::of(&self.block);
-        }
-        let known = self.reader.fingerprints;
-        let fingerprint = XxHash3_128::oneshot(&self.block);
-        if let Some(id) = previous.filter(|id| known.read().get(id) == Some(&fingerprint)) {
+        let (reader, fingerprint) = (self.reader, XxHash3_128::oneshot(&self.block));
+        let known =
+            |id: &Id| (id.fingerprint()).or_else(|| reader.fingerprints.read().get(id).copied());
+        if let Some(id) = previous.filter(|id| known(id) == Some(fingerprint)) {
             return *id;
         }
+        // The receiver makes a hole of it.
+        if is_zero(&self.block) {
+            return id_of_zeros(self.block.len());
+        }
+        if reader.is_difference {
+            return Id::with_fingerprint(fingerprint);
+        }
         let id = Id::of(&self.block);
-        known.write().insert(id, fingerprint);
+        if node.status.size > reader.block_bytes {
+            reader.fingerprints.write().insert(id, fingerprint);
+        }
         id
     }
 
