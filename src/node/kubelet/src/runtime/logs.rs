@@ -6,8 +6,8 @@
 //! The runtime writes lines `<time> <stdout|stderr> <F|P> <text>` to
 //! `<pod_logs_dir>/<namespace>_<name>_<uid>/<container>/<attempt>.log`. A partial line (`P`)
 //! continues in the next line of the same stream. A large file is renamed to
-//! `<attempt>.log.<time>`, and the runtime reopens the path. Readers that follow the log notice the
-//! new inode and continue there.
+//! `<attempt>.log.<time>`, and the runtime reopens the path. Readers start at the oldest file that
+//! is kept. Those that follow the log notice the new inode and continue there.
 //!
 //! Invariants: a reader's buffer is bounded, however long the log and its lines are. Nothing
 //! outside of the directory of logs is ever removed, except [`links`] into it.
@@ -16,12 +16,14 @@ use std::path::{Path, PathBuf};
 
 use kontiki_api::ObjectMeta;
 
+mod files;
 mod format;
 pub mod links;
 mod reader;
 mod rotation;
 mod tail;
 
+pub(crate) use files::LogFiles;
 pub(crate) use format::parse;
 pub use format::{Formatter, LogOptions};
 pub use reader::{ContainerLogReader, IsContainerRunning};

@@ -2,7 +2,8 @@
 //! their logs.
 
 use std::collections::HashMap;
-use std::io::{Read, Seek, SeekFrom};
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::Path;
 
 use crate::config::KubeletConfig;
@@ -33,7 +34,7 @@ pub fn read(
         let mut text = container
             .termination_message_file
             .as_deref()
-            .map_or_default(|f| tail(Path::new(f), MESSAGE_BYTES_MAX));
+            .map_or_default(|f| tail(open_message(Path::new(f)), MESSAGE_BYTES_MAX));
         if text.is_empty() && container.falls_back_to_logs_on_error && container.exit_code != 0 {
             let log = if container.log_path.is_empty() {
                 logs::pod_log_dir(&config.settings.pod_logs_dir, &pod.metadata)
@@ -41,7 +42,7 @@ pub fn read(
             } else {
                 Path::new(&container.log_path).to_owned()
             };
-            text = end_of_log(&tail(&log, LOG_BYTES_MAX * 2));
+            text = end_of_log(&tail(logs::LogFiles::open(&log), LOG_BYTES_MAX * 2));
         }
         messages.insert(
             container.id.clone(),
@@ -50,15 +51,17 @@ pub fn read(
     }
 }
 
-fn tail(path: &Path, bytes_max: u64) -> Vec<u8> {
-    let read = || -> std::io::Result<Vec<u8>> {
-        // A pod can mount a FIFO or a device of one of its volumes at the path of the message.
-        // Opening it could block forever.
-        if !path.is_file() {
-            return Ok(Vec::new());
-        }
-        let mut f = std::fs::File::open(path)?;
-        let len = f.metadata()?.len();
+/// A pod can mount a FIFO or a device of one of its volumes at the path of the message. Opening it
+/// could block forever.
+fn open_message(path: &Path) -> io::Result<File> {
+    path.is_file().ok_or(io::ErrorKind::NotFound)?;
+    File::open(path)
+}
+
+fn tail(file: io::Result<impl Read + Seek>, bytes_max: u64) -> Vec<u8> {
+    let read = || -> io::Result<Vec<u8>> {
+        let mut f = file?;
+        let len = f.seek(SeekFrom::End(0))?;
         f.seek(SeekFrom::Start(len.saturating_sub(bytes_max)))?;
         let mut out = Vec::new();
         f.take(bytes_max).read_to_end(&mut out)?;
@@ -127,6 +130,6 @@ mod tests {
 
     #[test]
     fn a_device_is_not_read() {
-        assert!(tail(Path::new("/dev/zero"), MESSAGE_BYTES_MAX).is_empty());
+        assert!(tail(open_message(Path::new("/dev/zero")), MESSAGE_BYTES_MAX).is_empty());
     }
 }

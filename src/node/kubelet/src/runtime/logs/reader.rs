@@ -1,7 +1,8 @@
 //! Reads a log file to its end, and follows it while it is written and rotated.
 
+use std::collections::VecDeque;
 use std::fs::Metadata;
-use std::io::{self, SeekFrom};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -10,9 +11,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use rustix::fs::inotify::WatchFlags;
 use tokio::fs::File;
-use tokio::io::{AsyncReadExt, AsyncSeekExt, Take};
+use tokio::io::{AsyncReadExt, Take};
 use tokio::time::Instant;
 
+use super::files::LogFiles;
 use super::format::{Formatter, LogOptions};
 use super::tail;
 use crate::dir_watcher::DirWatcher;
@@ -36,6 +38,7 @@ pub type IsContainerRunning = Box<dyn Fn() -> BoxFuture<'static, bool> + Send + 
 pub struct ContainerLogReader {
     path: PathBuf,
     file: Take<File>,
+    later_files: VecDeque<Take<File>>,
     formatter: Formatter,
     follow: Option<FollowState>,
     block: Vec<u8>,
@@ -45,8 +48,6 @@ pub struct ContainerLogReader {
 struct FollowState {
     is_running: IsContainerRunning,
     changes: DirWatcher,
-    /// The new file after a rotation. The open file is read to its end first.
-    successor: Option<File>,
     running_checked_at: Instant,
     container_exited: bool,
 }
@@ -65,30 +66,29 @@ impl ContainerLogReader {
         let follow = options.follow.then(|| FollowState {
             is_running,
             changes: watch(path),
-            successor: None,
             running_checked_at: Instant::now(),
             container_exited: false,
         });
-        let mut file = File::open(path).await?;
-        let (mut start, end) = (0, file.metadata().await?.len());
-        if let Some(lines) = options.tail_lines {
-            let mut blocking = file.try_clone().await?.into_std().await;
-            let found =
-                tokio::task::spawn_blocking(move || tail::start_offset(&mut blocking, end, lines))
-                    .await;
-            start = found.map_err(io::Error::other)??;
-            file.seek(SeekFrom::Start(start)).await?;
-        }
-        // Later lines would exceed `tail_lines`, or never let the log of a fast writer end.
-        let file = file.take(if options.follow {
-            u64::MAX
-        } else {
-            end - start
+        let (owned_path, tail_lines) = (path.to_owned(), options.tail_lines);
+        let opened = tokio::task::spawn_blocking(move || {
+            let mut files = LogFiles::open(&owned_path)?;
+            let end = files.length();
+            let start = tail_lines.map_or(Ok(0), |n| tail::start_offset(&mut files, end, n))?;
+            files.split_from(start)
         });
+        let files = opened.await.map_err(io::Error::other)??.into_iter();
+        // Later lines would exceed `tail_lines`, or never let the log of a fast writer end.
+        let files = files.map(|(file, bytes)| File::from_std(file).take(bytes));
+        let mut later_files = VecDeque::from_iter(files);
+        if let Some(newest) = later_files.back_mut().filter(|_| options.follow) {
+            newest.set_limit(u64::MAX);
+        }
+        let file = later_files.pop_front().ok_or(io::ErrorKind::NotFound)?;
         let formatter = Formatter::new(options);
         Ok(ContainerLogReader {
             path: path.to_owned(),
             file,
+            later_files,
             formatter,
             follow,
             block: vec![0; BLOCK_BYTES_INITIAL],
@@ -115,16 +115,19 @@ impl ContainerLogReader {
                 }
                 continue;
             }
+            if let Some(file) = self.later_files.pop_front() {
+                self.formatter.finish(&mut out);
+                self.file = file;
+                continue;
+            }
             let Some(follow) = &mut self.follow else {
                 self.formatter.finish(&mut out);
                 self.ended = true;
                 break;
             };
-            if let Some(file) = follow.successor.take() {
-                self.formatter.finish(&mut out);
-                self.file = file.take(u64::MAX);
-            } else if let Some(file) = open_if_rotated(self.file.get_ref(), &self.path).await? {
-                follow.successor = Some(file);
+            if let Some(file) = open_if_rotated(self.file.get_ref(), &self.path).await? {
+                // The open file is read to its end first.
+                self.later_files.push_back(file.take(u64::MAX));
                 tokio::time::sleep(LAST_WRITE_DELAY).await;
             } else if follow.container_exited {
                 self.formatter.finish(&mut out);
@@ -261,6 +264,42 @@ mod tests {
             missing.await.err().map(|e| e.kind()),
             Some(io::ErrorKind::NotFound)
         );
+    }
+
+    #[tokio::test]
+    async fn a_log_starts_in_its_rotated_files() {
+        let dir = tempfile::tempdir().expect("a directory");
+        for (name, text) in [
+            ("1.log.20261120-100000", "a"),
+            ("1.log.20261120-100001", "b"),
+            ("1.log.20261120-100001", "c"),
+            ("11.log.20261120-100000", "other"),
+        ] {
+            append(&dir.path().join(name), text);
+        }
+        let path = dir.path().join("1.log");
+        let read = async |tail_lines, follow| {
+            let options = LogOptions {
+                follow,
+                tail_lines,
+                ..LogOptions::default()
+            };
+            let (mut reader, mut text) =
+                (open(&path, options, &Arc::default()).await, String::new());
+            while let Some(block) = next(&mut reader).await {
+                text += &block;
+            }
+            text
+        };
+        // The runtime has yet to open the new file.
+        assert_eq!(read(None, false).await, "a\nb\nc\n");
+        fs::write(&path, "").expect("written");
+        assert_eq!(read(Some(1), false).await, "c\n");
+        append(&path, "d");
+        for follow in [false, true] {
+            assert_eq!(read(Some(2), follow).await, "c\nd\n");
+            assert_eq!(read(Some(9), follow).await, "a\nb\nc\nd\n");
+        }
     }
 
     #[tokio::test]
