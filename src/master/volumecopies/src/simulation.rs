@@ -153,7 +153,7 @@ struct World {
 
 impl World {
     async fn start(seed: u64, parameters: Value) -> World {
-        let mut world = World::new(seed, parameters);
+        let mut world = World::new(seed, &parameters);
         world.elect().await;
         world
             .until("the pod runs", |world| world.written.0 > 3)
@@ -161,7 +161,7 @@ impl World {
         world
     }
 
-    fn new(seed: u64, parameters: Value) -> World {
+    fn new(seed: u64, parameters: &Value) -> World {
         // Each copy syncs its file system.
         let disks = tempfile::tempdir_in("/dev/shm").expect("a directory");
         let (api, network) = (FakeApi::default(), Arc::new(Network::default()));
@@ -510,7 +510,7 @@ async fn all_volumes_of_a_pod_go_to_their_standbys_if_one_is_lost() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_began_before_the_pod_becomes_no_standby_of_its_own() {
-    let mut world = World::new(0, json!({"standbyInterval": "1m"}));
+    let mut world = World::new(0, &json!({"standbyInterval": "1m"}));
     *world.network.delayed_volume.lock() = Some(VOLUMES[1]);
     world.wants_pod = false;
     world.elect().await;
