@@ -8,8 +8,9 @@ use kontiki_restic::Progress;
 use crate::error::JobError;
 use crate::protocol::ClaimName;
 
-/// How long the volumes of a deleted pod may take to be unmounted.
-const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the volumes of a deleted pod may take to be unmounted. Its sandbox is removed
+/// first, which takes a busy node more than half a minute.
+const UNMOUNT_TIMEOUT: Duration = Duration::from_mins(3);
 const UNMOUNT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the PersistentVolume says of this node now.
