@@ -34,6 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// Freed memory is returned this long after a request, and again when the threads for blocking
 /// work have ended. The allocator of an idle process would keep it.
 const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
+const RELEASE_HOLD: Duration = Duration::from_millis(5);
 /// Further jobs are refused.
 const JOBS_MAX: usize = 256;
 
@@ -192,10 +193,18 @@ impl VolumeJobs {
     fn release_memory_later(&self) {
         let token = CancellationToken::new();
         *self.release.lock() = Some(token.clone().drop_guard());
-        let release = token.run_until_cancelled_owned(async {
+        let tasks = self.tasks.clone();
+        let release = token.run_until_cancelled_owned(async move {
             for delay in RELEASE_DELAYS {
                 sleep(delay).await;
-                mimalloc::collect(true);
+                // Only the thread that has allocated a pack can return it. Each task holds its
+                // thread for a moment, which leaves the next task to another.
+                for _ in 0..Handle::current().metrics().num_workers() {
+                    tasks.spawn_transient("volume job memory", async {
+                        mimalloc::collect(true);
+                        std::thread::park_timeout(RELEASE_HOLD);
+                    });
+                }
             }
         });
         (self.tasks)
@@ -293,7 +302,12 @@ impl VolumeJobs {
         // A second copy is of no use until its difference is applied.
         let needs_leader = !matches!(job, Job::Receive { .. } | Job::Prepare { .. });
         let (this, state) = (self.clone(), running.clone());
-        let mut work = spawn_blocking(move || this.run(&job, &state, &calls));
+        let mut work = spawn_blocking(move || {
+            let result = this.run(&job, &state, &calls);
+            // Other work may keep this thread, and with it what the job has freed.
+            mimalloc::collect(true);
+            result
+        });
         let result = tokio::select! {
             result = &mut work => Some(result),
             () = self.tasks.token().cancelled() => None,
