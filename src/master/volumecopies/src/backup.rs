@@ -14,6 +14,7 @@ use crate::catalog::{read_snapshots, tag, tag_of};
 use crate::cluster::{Cluster, Member};
 use crate::error::{CopyError, Result};
 use crate::locks::Lane;
+use crate::nodes::Access;
 use crate::planner::NodeState;
 use crate::progress::Reporter;
 use crate::repositories::{Site, VolumeRepository, parse_name};
@@ -172,7 +173,7 @@ impl Cluster {
             moment: Moment::Backup,
         };
         let (copies, time) = match node
-            .run_with(job, (&backends, self.paced()), reporter)
+            .run_with(job, (&backends, Access::Append), reporter)
             .await?
         {
             Outcome::Sent(copies, age) if copies.len() == members.len() => {

@@ -27,11 +27,9 @@ use kontiki_volumejobs::protocol::ClaimName;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::bandwidth::Bandwidth;
-use crate::congestion::PathDelays;
 use crate::error::{CopyError, Result};
 use crate::locks::VolumeLocks;
-use crate::nodes::{Access, NodeClient, is_up};
+use crate::nodes::{NodeClient, Pacing, is_up};
 use crate::planner::NodeState;
 use crate::repositories::BackupStorage;
 
@@ -52,8 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) locks: VolumeLocks,
     /// All data passes the leader, so few backups and restores run at a time.
     pub(crate) transfers: Semaphore,
-    pub(crate) bandwidth: Bandwidth,
-    pub(crate) delays: Arc<PathDelays>,
+    pub(crate) pacing: Arc<Pacing>,
     /// The node that gets the restored volumes of each lost one, so that those of one pod meet
     /// again.
     pub(crate) successors: Mutex<HashMap<String, String>>,
@@ -242,13 +239,8 @@ impl Cluster {
 
     /// A node in a copy for which no pod waits.
     pub(crate) fn yielding_node(&self, name: &str) -> Arc<NodeClient> {
-        let (storage, delays) = (&self.storage, Some(self.delays.clone()));
-        NodeClient::new(name, &storage.kubelets, &storage.nodes, delays)
-    }
-
-    /// The access of a job that stores a copy, and for which no pod waits.
-    pub(crate) fn paced(&self) -> Access<'_> {
-        Access::Append(Some(&self.bandwidth))
+        let (storage, pacing) = (&self.storage, Some(self.pacing.clone()));
+        NodeClient::new(name, &storage.kubelets, &storage.nodes, pacing)
     }
 
     pub(crate) fn wants_backups(&self, member: &Member) -> bool {

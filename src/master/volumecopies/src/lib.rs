@@ -103,9 +103,11 @@ pub fn start(
             machines: informers.get(machines(), all(), token),
             locks: locks::VolumeLocks::new(queue.clone()),
             transfers: Semaphore::new(TRANSFERS_MAX),
-            delays: Arc::default(),
             successors: Default::default(),
-            bandwidth: bandwidth::Bandwidth::new(storage.config.clone()),
+            pacing: Arc::new(nodes::Pacing {
+                bandwidth: bandwidth::Bandwidth::new(storage.config.clone()),
+                delays: Default::default(),
+            }),
             storage,
             tasks: group.clone(),
         });

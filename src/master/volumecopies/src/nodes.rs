@@ -51,10 +51,16 @@ pub trait KubeletChannel: Send {
 
 /// What a job may do with its repositories.
 #[derive(Clone, Copy)]
-pub(crate) enum Access<'a> {
+pub(crate) enum Access {
     Read,
-    /// It also adds packs and indexes, perhaps at a limited number of bytes per second.
-    Append(Option<&'a Bandwidth>),
+    /// It also adds packs and indexes.
+    Append,
+}
+
+/// What slows the copies for which no pod waits.
+pub(crate) struct Pacing {
+    pub(crate) bandwidth: Bandwidth,
+    pub(crate) delays: PathDelays,
 }
 
 /// The connections of one operation to one node.
@@ -63,8 +69,7 @@ pub(crate) struct NodeClient {
     kubelets: Arc<dyn Kubelets>,
     nodes: Informer<NodeView>,
     idle: Mutex<Vec<Box<dyn KubeletChannel>>>,
-    /// With it, transfers yield to other traffic.
-    delays: Option<Arc<PathDelays>>,
+    pacing: Option<Arc<Pacing>>,
 }
 
 pub(crate) fn is_up(node: &NodeView) -> bool {
@@ -101,14 +106,14 @@ impl NodeClient {
         name: &str,
         kubelets: &Arc<dyn Kubelets>,
         nodes: &Informer<NodeView>,
-        delays: Option<Arc<PathDelays>>,
+        pacing: Option<Arc<Pacing>>,
     ) -> Arc<NodeClient> {
         Arc::new(NodeClient {
             name: name.to_owned(),
             kubelets: kubelets.clone(),
             nodes: nodes.clone(),
             idle: Mutex::default(),
-            delays,
+            pacing,
         })
     }
 
@@ -151,7 +156,7 @@ impl NodeClient {
     async fn call(&self, request: &Request, content: Bytes) -> Result<(Reply, Bytes)> {
         let (start, sent_bytes) = (Instant::now(), content.len());
         let reply = self.call_at_once(request, content).await?;
-        if let Some(delays) = &self.delays {
+        if let Some(Pacing { delays, .. }) = self.pacing.as_deref() {
             delays.record(&self.name, start.elapsed());
             if sent_bytes + reply.1.len() >= BULK_BYTES_MIN {
                 let probe = || async {
@@ -248,7 +253,7 @@ impl NodeClient {
     pub(crate) async fn run_with(
         &self,
         job: Job,
-        repositories: (&[Arc<dyn Backend>], Access<'_>),
+        repositories: (&[Arc<dyn Backend>], Access),
         reporter: &Reporter,
     ) -> Result<Outcome> {
         let number = rand::random();
@@ -266,7 +271,7 @@ impl NodeClient {
     async fn exchange(
         &self,
         number: u64,
-        (backends, access): (&[Arc<dyn Backend>], Access<'_>),
+        (backends, access): (&[Arc<dyn Backend>], Access),
         reporter: &Reporter,
     ) -> Result<Outcome> {
         let (mut answer, mut content) = (None, Bytes::new());
@@ -295,10 +300,10 @@ impl NodeClient {
                         .get(volume)
                         .ok_or_else(|| self.unexpected())?
                         .clone();
-                    if let Access::Append(Some(bandwidth)) = access {
-                        bandwidth.spend(sent.len()).await;
+                    if let Some(pacing) = &self.pacing {
+                        pacing.bandwidth.spend(sent.len()).await;
                     }
-                    let may_append = matches!(access, Access::Append(_));
+                    let may_append = matches!(access, Access::Append);
                     let done =
                         spawn_blocking(move || execute(&*backend, may_append, operation, sent));
                     let done = done.await.map_err(|e| self.unreachable(e.into()))?;

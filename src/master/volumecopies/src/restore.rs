@@ -432,12 +432,14 @@ impl Cluster {
         let Some(standby) = standby.filter(|s| self.node_state(&s.node) == NodeState::Up) else {
             return Ok(false);
         };
-        let (node, members) = (
-            self.storage.node(&standby.node),
-            std::slice::from_ref(member),
-        );
-        let copy = crate::standby::prepare(&node, members, &Reporter::default()).await?[0];
-        Ok(copy.is_some_and(|copy| copy.time.is_some()))
+        // The second copies of a pod's volumes advance together.
+        let (node, group) = (self.storage.node(&standby.node), self.group(member));
+        let copies = crate::standby::prepare(&node, &group, &Reporter::default()).await?;
+        let own = group
+            .iter()
+            .zip(copies)
+            .find(|(m, _)| m.name() == member.name());
+        Ok(own.is_some_and(|(_, copy)| copy.is_some_and(|copy| copy.time.is_some())))
     }
 
     async fn request_restore(&self, member: &Member) -> Result<()> {

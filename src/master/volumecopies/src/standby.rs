@@ -63,16 +63,14 @@ impl Cluster {
             volumes: volumes.collect(),
             moment: moment_wanted,
         };
-        let access = if is_urgent {
-            Access::Append(None)
-        } else {
-            self.paced()
-        };
         let areas = names(members)
             .into_iter()
             .map(|volume| Area::Incoming { volume });
         let backends = Vec::from_iter(areas.map(|area| target.storage(area, &token)));
-        let (copies, time) = match source.run_with(job, (&backends, access), reporter).await? {
+        let (copies, time) = match source
+            .run_with(job, (&backends, Access::Append), reporter)
+            .await?
+        {
             Outcome::Sent(copies, age) if copies.len() == members.len() => {
                 (copies, moment(self.clock.now(), age))
             }

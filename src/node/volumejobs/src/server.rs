@@ -32,7 +32,7 @@ const POLL_TIME: Duration = Duration::from_secs(1);
 /// A job is cancelled when the leader has not asked for it for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 /// Freed memory is returned this long after a request, and again when the threads for blocking
-/// work have ended. The allocator of an idle process would keep it.
+/// work have ended. The allocator of an idle process would keep it. The code of a copy follows.
 const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
 const RELEASE_HOLD: Duration = Duration::from_millis(5);
 /// Further jobs are refused.
@@ -206,6 +206,7 @@ impl VolumeJobs {
                     });
                 }
             }
+            kontiki_host::malloc::release_program_pages();
         });
         (self.tasks)
             .spawn_transient_until_cancelled("volume job memory", async { _ = release.await });

@@ -23,7 +23,12 @@ impl LogFiles {
         let current_inode = current_inode.map(|metadata| metadata.ino());
         let prefix = path.file_name().unwrap_or_default().to_string_lossy() + ".";
         let entries = fs::read_dir(path.parent().unwrap_or(path))?.flatten();
-        let entries = entries.filter(|e| e.file_name().to_string_lossy().starts_with(&*prefix));
+        // Upstream's kubelet may have left compressed files, whose names go on after the time.
+        let is_rotated = |name: &str| {
+            let time = name.strip_prefix(&*prefix);
+            time.is_some_and(|time| !time.contains('.'))
+        };
+        let entries = entries.filter(|entry| is_rotated(&entry.file_name().to_string_lossy()));
         let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
         paths.sort();
         let mut files = Vec::new();

@@ -274,6 +274,7 @@ mod tests {
             ("1.log.20261120-100001", "b"),
             ("1.log.20261120-100001", "c"),
             ("11.log.20261120-100000", "other"),
+            ("1.log.20261120-090000.gz", "compressed"),
         ] {
             append(&dir.path().join(name), text);
         }
