@@ -1,13 +1,13 @@
-//! Records the commit of the sources and its time, for `kontiki version` and `/version`. Only this
-//! crate depends on them, so a new commit compiles nothing else again.
+//! Compiles the programs for pods, and records the commit of the sources and its time, for `kontiki
+//! version` and `/version`. Only this crate depends on them, so they compile nothing else again.
 //!
 //! A build from an archive without git sets `KONTIKI_COMMIT` and `KONTIKI_BUILD_DATE` itself.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The sources of the program, relative to the top of the repository.
-const SOURCES: [&str; 4] = ["src", "raft", "Cargo.toml", "Cargo.lock"];
+const SOURCES: [&str; 5] = ["src", "raft", "podprograms", "Cargo.toml", "Cargo.lock"];
 const TOP: &str = "../..";
 
 /// The output of git; `None` if it fails, or if the sources are not a clone of their own.
@@ -35,7 +35,37 @@ fn fold_identical_code() -> Option<()> {
     has_lld.then(|| println!("cargo::rustc-link-arg-bins=-Wl,--icf=all"))
 }
 
+/// Stable cargo has no dependencies on programs. They are optimised in every profile, so all
+/// profiles share one build of them.
+fn build_pod_programs() {
+    let var = |name| std::env::var(name).unwrap_or_else(|_| panic!("cargo sets {name}"));
+    let (out, target) = (PathBuf::from(var("OUT_DIR")), var("TARGET"));
+    let mut outer = out.ancestors();
+    let top = outer.find(|dir| dir.join(".rustc_info.json").exists());
+    let dir = top.unwrap_or(&out).join("podprograms");
+    // A cross-compilation can have its standard library in another place.
+    let flags = var("CARGO_ENCODED_RUSTFLAGS");
+    let flags = Vec::from_iter(flags.split('\x1f').filter(|f| f.starts_with("--sysroot=")));
+    let status = Command::new(var("CARGO"))
+        .args(["build", "--release", "--locked", "--target", &target])
+        .arg("--target-dir")
+        .arg(&dir)
+        .current_dir(Path::new(TOP).join("podprograms"))
+        .env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"))
+        // Those of clippy and of coverage.
+        .env_remove("RUSTC_WORKSPACE_WRAPPER")
+        .env_remove("RUSTC_WRAPPER")
+        .status();
+    let status = status.expect("cargo can be started");
+    assert!(status.success(), "the programs for pods do not compile");
+    for name in ["kontiki-cni", "kontiki-shim"] {
+        let built = dir.join(&target).join("release").join(name);
+        std::fs::copy(built, out.join(name)).expect("the program has been built");
+    }
+}
+
 fn main() {
+    build_pod_programs();
     fold_identical_code();
     // The reflog grows with every commit and checkout.
     let heads = ["HEAD", "logs/HEAD"].map(|file| git(&["rev-parse", "--git-path", file]));

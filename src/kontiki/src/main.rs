@@ -11,6 +11,7 @@ mod diagnostics;
 mod lifecycle;
 mod master;
 mod metrics;
+mod pod_programs;
 mod worker;
 
 use std::process::ExitCode;

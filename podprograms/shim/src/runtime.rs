@@ -1,0 +1,234 @@
+//! [`Runtime`]: calls an OCI runtime with the command line of runc, for one container.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use containerd_shim_protos::protobuf::Message;
+use containerd_shim_protos::protobuf::well_known_types::any::Any;
+use containerd_shim_protos::shim::oci::Options;
+use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
+use rustix::thread::{UnshareFlags, unshare_unsafe};
+use serde::Deserialize;
+
+use crate::bundle::{self, Bundle};
+use crate::error::{Context, Error, Result};
+use crate::reaper::{Reaper, Watched};
+use crate::stdio::ChildEnds;
+
+/// Where containerd's shim lets runtimes keep their state.
+const ROOT: &str = "/run/containerd/runc";
+const RUNC: &str = "runc";
+const CRUN: &str = "crun";
+
+/// The options of a handler in containerd's configuration.
+pub(crate) fn options(any: &Any) -> Result<Options> {
+    let options = Options::parse_from_bytes(&any.value).to("decode the options")?;
+    match options.systemd_cgroup || !options.root.is_empty() {
+        true => Err(Error::Unsupported("the options SystemdCgroup and Root")),
+        false => Ok(options),
+    }
+}
+
+pub(crate) fn binary(options: &Options) -> String {
+    or_runc(&options.binary_name).to_owned()
+}
+
+fn or_runc(binary: &str) -> &str {
+    if binary.is_empty() { RUNC } else { binary }
+}
+
+/// Whether containers are plain processes. Another runtime may need the sandbox for a kernel.
+pub(crate) fn runs_on_host_kernel(binary: &str) -> bool {
+    [RUNC, CRUN].iter().any(|n| Path::new(binary).ends_with(n))
+}
+
+pub(crate) struct Runtime {
+    binary: String,
+    root: String,
+    id: String,
+    bundle: Bundle,
+    reaper: Reaper,
+    calls: AtomicU64,
+}
+
+#[derive(Deserialize)]
+struct LogLine {
+    level: String,
+    msg: String,
+}
+
+/// The last error in a runtime's log, or else all of it.
+fn last_error(log: &str) -> String {
+    let lines = log.lines().rev().flat_map(serde_json::from_str::<LogLine>);
+    let mut errors = lines.filter(|line| matches!(&*line.level, "error" | "fatal"));
+    let message = errors.next().map(|line| line.msg);
+    message.as_deref().unwrap_or(log).trim().to_owned()
+}
+
+/// crun refuses cgroup v1 if the kernel has left a controller to v2. Containers do not use that
+/// one, so crun runs in a mount namespace without it.
+#[allow(unsafe_code, reason = "the namespace is for the child alone")]
+fn hide_cgroup_v2(command: &mut Command) {
+    let controllers = fs::read("/sys/fs/cgroup/unified/cgroup.controllers");
+    if controllers.is_ok_and(|list| !list.is_empty()) {
+        let hide = || -> io::Result<()> {
+            // SAFETY: the table of files stays as it is.
+            unsafe { unshare_unsafe(UnshareFlags::NEWNS)? };
+            mount_change(c"/sys/fs/cgroup", MountPropagationFlags::PRIVATE)?;
+            Ok(unmount(c"/sys/fs/cgroup/unified", UnmountFlags::DETACH)?)
+        };
+        // SAFETY: `hide` only makes system calls.
+        unsafe { command.pre_exec(hide) };
+    }
+}
+
+impl Runtime {
+    pub(crate) fn new(
+        binary: &str,
+        (namespace, id): (&str, &str),
+        bundle: &Bundle,
+        reaper: &Reaper,
+    ) -> Runtime {
+        Runtime {
+            binary: or_runc(binary).to_owned(),
+            root: format!("{ROOT}/{namespace}"),
+            id: id.to_owned(),
+            bundle: bundle.clone(),
+            reaper: reaper.clone(),
+            calls: AtomicU64::new(0),
+        }
+    }
+
+    /// A name for a file of one call, as calls overlap.
+    fn temporary(&self, extension: &str) -> String {
+        let call = self.calls.fetch_add(1, Ordering::Relaxed);
+        format!("call-{call}.{extension}")
+    }
+
+    async fn call(&self, name: &'static str, complete: impl FnOnce(&mut Command)) -> Result<()> {
+        let log = self.temporary("log");
+        let path = self.bundle.file(&log);
+        let file = File::options().append(true).create(true).open(&path);
+        let mut command = Command::new(&self.binary);
+        command.args(["--root", &self.root, "--log-format", "json", "--log"]);
+        command.arg(path).arg(name).current_dir(&self.bundle.0);
+        // It tunes containerd.
+        command.env_remove("GOGC");
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        // With a full disk, containers can still be killed and deleted.
+        command.stderr(file.map_or_else(|_| Stdio::null(), Stdio::from));
+        if name != "start" && Path::new(&self.binary).ends_with(CRUN) {
+            hide_cgroup_v2(&mut command);
+        }
+        complete(&mut command);
+        let child = command.spawn().map(|child| self.reaper.watch(&child));
+        // It has the child's ends of pipes.
+        drop(command);
+        let status = match child {
+            Ok(child) => Ok(child.exit().await.status),
+            Err(error) => Err(error),
+        };
+        let text = self.bundle.read(&log).unwrap_or_default();
+        self.bundle.remove(&log);
+        let message = match status.to(format_args!("run {}", self.binary))? {
+            0 => return Ok(()),
+            status if text.is_empty() => format!("{} has exited with {status}", self.binary),
+            _ => last_error(&text),
+        };
+        Err(Error::Runtime {
+            command: name,
+            message,
+        })
+    }
+
+    /// Runs a command that leaves a process behind.
+    async fn launch(
+        &self,
+        name: &'static str,
+        arguments: &[&str],
+        pid_file: &str,
+        ends: ChildEnds,
+    ) -> Result<Watched> {
+        let launch = self.reaper.launch();
+        let complete = |command: &mut Command| {
+            command.arg("--pid-file").arg(self.bundle.file(pid_file));
+            match ends {
+                ChildEnds::Terminal(socket) => command.arg("--console-socket").arg(socket),
+                ChildEnds::Pipes([input, output, errors]) => {
+                    command.stdin(input).stdout(output).stderr(errors)
+                }
+            };
+            command.args(arguments).arg(&self.id);
+        };
+        self.call(name, complete).await?;
+        let text = self.bundle.read(pid_file).unwrap_or_default();
+        let pid = text.trim().parse().map_err(io::Error::other);
+        Ok(launch.watch(pid.to("read the ID of the process")?))
+    }
+
+    pub(crate) async fn create(&self, options: &Options, ends: ChildEnds) -> Result<Watched> {
+        let dir = self.bundle.0.to_string_lossy();
+        let mut arguments = vec!["--bundle", &dir];
+        arguments.extend(options.no_pivot_root.then_some("--no-pivot"));
+        arguments.extend(options.no_new_keyring.then_some("--no-new-keyring"));
+        self.launch("create", &arguments, bundle::PID, ends).await
+    }
+
+    /// Starts a further process, from its specification in JSON.
+    pub(crate) async fn exec(&self, process: &[u8], ends: ChildEnds) -> Result<Watched> {
+        let [spec, pid_file] = ["json", "pid"].map(|extension| self.temporary(extension));
+        let path = self.bundle.write(&spec, process)?;
+        let arguments = ["--detach", "--process", &path.to_string_lossy()];
+        let launched = self.launch("exec", &arguments, &pid_file, ends).await;
+        self.bundle.remove(&spec);
+        self.bundle.remove(&pid_file);
+        launched
+    }
+
+    /// Runs a command without options, such as `start` or `pause`.
+    pub(crate) async fn run(&self, name: &'static str) -> Result<()> {
+        self.call(name, |command| _ = command.arg(&self.id)).await
+    }
+
+    pub(crate) async fn kill(&self, signal: u32, is_for_all: bool) -> Result<()> {
+        let complete = |command: &mut Command| {
+            command.args(is_for_all.then_some("--all"));
+            command.args([&self.id, &signal.to_string()]);
+        };
+        self.call("kill", complete).await
+    }
+
+    /// Changes the resources, which are in JSON.
+    pub(crate) async fn update(&self, resources: &[u8]) -> Result<()> {
+        let name = self.temporary("json");
+        let path = self.bundle.write(&name, resources)?;
+        let complete = |c: &mut Command| _ = c.arg("--resources").arg(path).arg(&self.id);
+        let updated = self.call("update", complete).await;
+        self.bundle.remove(&name);
+        updated
+    }
+
+    /// Kills and removes the container, if it exists.
+    pub(crate) async fn delete(&self) -> Result<()> {
+        let complete = |command: &mut Command| _ = command.args(["--force", &self.id]);
+        self.call("delete", complete).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_is_the_last_error_or_else_the_output() {
+        let log = r#"{"level":"error","msg":"first"}
+            {"msg":"no such file\n","level":"error","time":"2027-01-01T00:00:00Z"}
+            {"level":"warning","msg":"later"}"#;
+        assert_eq!(last_error(log), "no such file");
+        assert_eq!(last_error("a library is missing\n"), "a library is missing");
+    }
+}
