@@ -20,6 +20,7 @@ RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 BIN := $(DEBUG_DIR)/kontiki
 RELEASE_BIN := $(RELEASE_DIR)/kontiki
 UI := src/master/dashboard/ui
+POD_PROGRAMS := --manifest-path podprograms/Cargo.toml
 
 # What is measured or released links an optimised RocksDB.
 release install build-image-tool build-bench bench bench-ha sim: ROCKSDB_BUILD := release
@@ -73,7 +74,7 @@ build-image-tool: release
 test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,host,pages,kernel,lifecycle,volumes,image,arm64,container,package,terraform] [RESUME=1]
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,podprograms,host,pages,kernel,lifecycle,volumes,image,arm64,container,package,terraform] [RESUME=1]
 	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
@@ -90,12 +91,14 @@ coverage: setup-build ## Measures which lines the tests of `make unit` run, into
 lint: setup-build ## Format, tiers, import cycles, features, sizes, string paths, errors, links, ESLint, ShellCheck, clang-tidy, clippy, and the licences of dependencies: make lint [ADVISORIES=1]
 	@cargo clippy --version >/dev/null 2>&1 && cargo fmt --version >/dev/null 2>&1 || rustup component add clippy rustfmt
 	cargo fmt --all --check
+	cargo fmt $(POD_PROGRAMS) --all --check
 	cargo xtask lint
 	npm --prefix $(UI) run --silent lint
 	tests/scripts/shellcheck
 	tests/scripts/setup clang-tidy:clang-tidy
 	clang-tidy --quiet --warnings-as-errors='*' $$(git ls-files '*.c') -- -std=c2x -Wall -Wextra
 	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy $(POD_PROGRAMS) --locked --all-targets --target-dir $(CARGO_TARGET_DIR)/podprograms -- -D warnings
 	cargo xtask deny
 
 docs: setup-cargo ## Checks the links and builds the book, into target/book

@@ -100,7 +100,8 @@ pub const RUNTIME: [Package; 3] = [
     ),
 ];
 
-const SYSTEM: [Package; 22] = [
+const SYSTEM: [Package; 23] = [
+    package("crun", &["/usr/bin/crun"]),
     package("nftables", &["/usr/sbin/nft"]),
     // Used by the CNI plugin `portmap`.
     package("iptables", &["/usr/sbin/xtables-nft-multi", "LIB/xtables/"]),
@@ -190,7 +191,7 @@ const LIBRARY_PACKAGES: &str = "libacl1 libaudit1 libblkid1 libbsd0 libc6 libcap
     libjson-c5 libkmod2 liblzma5 libmd0 libmnl0 libmount1 libnetfilter-conntrack3 libnfnetlink0 libnftables1 libnftnl11 \
     libopeniscsiusr libpam0g libpcre2-8-0 libpopt0 libseccomp2 libselinux1 libssl3t64 libstdc++6 libsystemd-shared \
     libsystemd0 libtinfo6 libtss2-esys-3.0.2-0t64 libtss2-mu-4.0.1-0t64 libtss2-rc0t64 libtss2-sys1t64 \
-    libtss2-tcti-device0t64 libudev1 liburcu8t64 libuuid1 libxtables12 libzstd1 zlib1g";
+    libtss2-tcti-device0t64 libudev1 liburcu8t64 libuuid1 libxtables12 libyajl2 libzstd1 zlib1g";
 
 /// Libraries that systemd's programs load at run time, so that no ELF header names them.
 pub const LOADED_LIBRARIES: [&str; 5] = [

@@ -56,6 +56,7 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
     let has = |path: &str| list.lines().any(|l| l == format!("squashfs-root{path}"));
     for path in [
         "/usr/bin/kontiki",
+        "/usr/bin/crun",
         "/usr/sbin/runc",
         "/usr/sbin/modprobe",
         "/usr/sbin/fstrim",

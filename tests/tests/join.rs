@@ -6,6 +6,7 @@ mod hosts;
 mod masters;
 mod refusals;
 mod runtimes;
+mod shim;
 mod sites;
 mod tokens;
 mod volumes;

@@ -15,7 +15,6 @@ use containerd_shim_protos::shim_async::{Task, create_task};
 use containerd_shim_protos::ttrpc;
 use containerd_shim_protos::ttrpc::asynchronous::transport::Listener;
 use containerd_shim_protos::ttrpc::asynchronous::{Server, TtrpcContext};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
@@ -44,10 +43,6 @@ struct Service {
 
 /// Returns when containerd has deleted all containers.
 pub(crate) async fn serve(namespace: &str, listener: UnixListener, socket: &Path) -> Result<()> {
-    // A service manager may signal all of its processes, and pods are to outlive that.
-    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
-        drop(signal(kind).to("ignore a signal")?);
-    }
     let service = Service {
         pod: Arc::new(Pod {
             namespace: namespace.to_owned(),

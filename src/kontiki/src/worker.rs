@@ -4,6 +4,7 @@
 pub(crate) mod agent;
 mod attached_pods;
 mod cloud;
+mod cni_plugins;
 pub(crate) mod dns;
 mod fencing;
 pub(crate) mod gateway;
@@ -13,19 +14,17 @@ pub(crate) mod network_policies;
 mod pushed_images;
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
-use kontiki_config::{MetadataAccess, STANDARD_CNI_BIN_DIR};
-use kontiki_containerd::Containerd;
+use kontiki_config::MetadataAccess;
+use kontiki_containerd::{Containerd, ContainerdConfig};
 use kontiki_fencing::Guard;
 use kontiki_host::HostNetwork;
 use kontiki_installation::certificate_metrics::KubeletCertificateMetrics;
 use kontiki_installation::certificates::MasterCertificates;
-use kontiki_installation::host_facts::packaged_cni_bin_dir;
 use kontiki_installation::network_probes::has_tunnel;
 use kontiki_installation::runtime::{containerd_config, pod_network_config};
 use kontiki_installation::version::VERSION;
@@ -34,7 +33,7 @@ use kontiki_kubelet::config::Diagnostics;
 use kontiki_kubelet::config::id_pool::IdPool;
 use kontiki_kubelet::{Host, Kubelet};
 use kontiki_machine::launch;
-use kontiki_network::{NetworkConfig, PodNetwork, cni};
+use kontiki_network::{PodNetwork, cni};
 use kontiki_pki::RevocationList;
 use kontiki_pki::tls::{self, ReloadableCertificate};
 use kontiki_proxy::{BgpConfig, Proxy, ProxyConfig, ProxyFamily};
@@ -143,22 +142,16 @@ impl NetworkContext {
 
     /// With `--network-cni none`, removes the network of an earlier run instead.
     async fn start_pod_network(self) -> Result<()> {
-        let (network, host) = (pod_network_config(&self.config), &self.host);
+        let (mut network, host) = (pod_network_config(&self.config), &self.host);
         if self.config.network.built_in_mode().is_none() {
             let socket = containerd_config(&self.config).socket;
             attached_pods::stop(&socket, cni::sandbox_ids(&network.ipam_dir)).await;
             kontiki_network::cleanup(&network, host)
                 .await
                 .context("the pod network of an earlier configuration cannot be removed")?;
-            return provide_cni_plugins(&network).await;
+            return cni_plugins::provide_for_other_network(&self.config).await;
         }
-        let provided = provide_cni_plugins(&network).await;
-        // On a full disk, the copies of an earlier start serve.
-        match (provided, cni::check_plugins(&network.cni_bin_dir)) {
-            (Err(e), Err(_)) => return Err(e),
-            (Err(e), Ok(())) => tracing::warn!("{e:#}"),
-            (Ok(()), _) => {}
-        }
+        network.cni_plugins = cni_plugins::provide(&self.config).await?;
         let started =
             PodNetwork::start(network.clone(), &self.informers, host, &self.tasks).await?;
         started.report_failures(&network.node_name, self.informers.api(), &self.tasks);
@@ -189,14 +182,15 @@ impl NetworkContext {
     }
 }
 
-/// Fills the standard directory of CNI plugins. Another directory is the administrator's.
-async fn provide_cni_plugins(network: &NetworkConfig) -> Result<()> {
-    if network.cni_bin_dir != Path::new(STANDARD_CNI_BIN_DIR) {
-        return Ok(());
+async fn start_containerd(runtime: ContainerdConfig, tasks: &Tasks) -> Result<Containerd> {
+    let dir = runtime.shim_dir();
+    let install = move || kontiki_containerd::shim::install(&dir, crate::pod_programs::SHIM);
+    if !runtime.is_externally_managed
+        && let Err(error) = tokio::task::spawn_blocking(install).await?
+    {
+        tracing::warn!(%error, dir = ?runtime.shim_dir(), "cannot install the shim; pods may get the larger one of containerd");
     }
-    let copy = || cni::provide_plugins(&packaged_cni_bin_dir(), STANDARD_CNI_BIN_DIR.as_ref());
-    let copied = tokio::task::spawn_blocking(copy).await?;
-    copied.context("pods may lack a standard CNI plugin")
+    Ok(Containerd::start(runtime, tasks).await?)
 }
 
 /// Makes the kernel kill pods before the node's components when memory runs out. containerd
@@ -267,7 +261,7 @@ pub(crate) async fn start(
             .await;
     });
     let runtime = containerd_config(config);
-    let ((), containerd) = tokio::join!(services, Containerd::start(runtime.clone(), tasks));
+    let ((), containerd) = tokio::join!(services, start_containerd(runtime.clone(), tasks));
     containerd.context("the container runtime does not start")?;
 
     network

@@ -13,7 +13,8 @@ use kontiki_tests::{process, wait};
 use super::{as_strs, join_args, start_master};
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Runs Debian's crun. It refuses a host with controllers in both versions of cgroups.
+/// Runs Debian's crun, which refuses a host with controllers in both versions of cgroups. The shim
+/// helps only a file with the name `crun`.
 const CRUN: &str = r#"exec unshare --mount --propagation slave sh -c 'umount /sys/fs/cgroup/unified 2>/dev/null; exec /usr/bin/crun "$@"' crun "$@""#;
 
 /// Creates a pod of a class, once the class exists.
@@ -32,7 +33,7 @@ fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
 }
 
 /// A file in the bundle of a pod's container, once that runs.
-fn read_bundle(master: &TestMaster, worker: &TestWorker, pod: &str, file: &str) -> Result<String> {
+pub(super) fn read_bundle(master: &TestMaster, worker: &TestWorker, pod: &str, file: &str) -> Result<String> {
     let id = master.observer().until("the pod runs", DEADLINE, |api| {
         let status = "jsonpath={.status.phase} {.status.containerStatuses[0].containerID}";
         let status = api.read(&["get", "pod", pod, "-o", status])?;

@@ -9,9 +9,15 @@ use crate::tools::install;
 /// is fetched from GitHub.
 pub(crate) fn run() -> Result<()> {
     let deny = install("cargo-deny")?;
-    command(&deny, "--locked check licenses bans sources").run()?;
-    if std::env::var_os("ADVISORIES").is_some_and(|value| value == "1") {
-        return command(&deny, "--locked check advisories").run();
+    let has_advisories = std::env::var_os("ADVISORIES").is_some_and(|value| value == "1");
+    for manifest in ["Cargo.toml", "podprograms/Cargo.toml"] {
+        command(&deny, "--locked --manifest-path")
+            .args([manifest, "check", "licenses", "bans", "sources"])
+            .args(has_advisories.then_some("advisories"))
+            .run()?;
+    }
+    if has_advisories {
+        return Ok(());
     }
     println!("LEFT OUT: advisories, as they need access to GitHub: make lint ADVISORIES=1");
     Ok(())

@@ -1,5 +1,6 @@
-//! The two gates. `make test` runs the parts `doc` and `host`, and `make test-all` all parts. Each
-//! ends with what has passed, failed and not run on the current sources, also in earlier runs.
+//! The two gates. `make test` runs the parts `doc`, `podprograms` and `host`, and `make test-all`
+//! all parts. Each ends with what has passed, failed and not run on the current sources, also in
+//! earlier runs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -11,8 +12,9 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 11] = [
+const PARTS: [&str; 12] = [
     "doc",
+    "podprograms",
     "host",
     "pages",
     "kernel",
@@ -26,6 +28,8 @@ const PARTS: [&str; 11] = [
 ];
 /// All doctests count as one test.
 const DOCTESTS: &str = "workspace doctests";
+/// So do those of the second workspace.
+const POD_PROGRAMS: &str = "workspace podprograms";
 const NEEDS_MICROMAMBA: &str = "kontiki-vm::vm terraform::";
 
 /// The tests of each part, as `BINARY NAME`.
@@ -35,7 +39,7 @@ type Tests = BTreeMap<&'static str, BTreeSet<String>>;
 pub(crate) fn test() -> Result<()> {
     let tests = list()?;
     let mut selected = tests.clone();
-    selected.retain(|part, _| matches!(*part, "doc" | "host"));
+    selected.retain(|part, _| matches!(*part, "doc" | "podprograms" | "host"));
     let host = selected.entry("host").or_default();
     let mut left_out =
         vec!["upgrades and further virtual machines; make test-all runs them".to_owned()];
@@ -74,7 +78,10 @@ pub(crate) fn test_all(only: &str, resume: bool) -> Result<()> {
 
 fn list() -> Result<Tests> {
     let host = nextest::list("default")?;
-    let mut tests = Tests::from([("doc", [DOCTESTS.to_owned()].into())]);
+    let mut tests = Tests::from([
+        ("doc", [DOCTESTS.to_owned()].into()),
+        ("podprograms", [POD_PROGRAMS.to_owned()].into()),
+    ]);
     for test in nextest::list("all")?.difference(&host) {
         tests.entry(part_of(test)).or_default().insert(test.clone());
     }
@@ -119,9 +126,13 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
     if tests.is_empty() {
         return Ok(());
     }
-    if part == "doc" {
-        let outcome = run_doctests();
-        results.record(DOCTESTS, outcome.is_ok())?;
+    let outcome = match part {
+        "doc" => Some(run_doctests()),
+        "podprograms" => Some(test_pod_programs()),
+        _ => None,
+    };
+    if let Some(outcome) = outcome {
+        results.record(tests[0], outcome.is_ok())?;
         return outcome;
     }
     let binary = match part {
@@ -168,6 +179,15 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
 fn build_release() -> Result<PathBuf> {
     command("make", "--no-print-directory build-image-tool").run()?;
     Ok(Path::new(&std::env::var("CARGO_TARGET_DIR")?).join("release/kontiki"))
+}
+
+fn test_pod_programs() -> Result<()> {
+    let dir = Path::new(&std::env::var("CARGO_TARGET_DIR")?).join("podprograms");
+    command("cargo", "test --locked --no-fail-fast --target-dir")
+        .arg(dir)
+        .args(["--manifest-path", "podprograms/Cargo.toml", "--"])
+        .args(nextest::is_root()?.then_some("--include-ignored"))
+        .run()
 }
 
 /// nextest does not run doctests. rustdoc takes seconds even for a crate without code blocks.

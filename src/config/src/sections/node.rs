@@ -161,8 +161,8 @@ crate::settings! {
         #[setting(Local, Restart, range(0, 16), shown_as("NAME=PATH,..."))]
         pub handlers: BTreeMap<String, PathBuf>,
         /// Runtime of pods without a RuntimeClass
-        #[setting(Local, Restart, shown_as("NAME"))]
-        pub default_handler: String = "runc",
+        #[setting(Local, Restart, shown_as("NAME"), computed("crun if it can run, else runc"))]
+        pub default_handler: Option<String>,
     }
 }
 

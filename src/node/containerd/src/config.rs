@@ -9,6 +9,7 @@ use kontiki_host::command::{self, find_program};
 
 use crate::error::Error;
 use crate::handlers::{self, Handlers, RUNC, toml_string};
+use crate::shim;
 
 /// Paths and options of the containerd that this node runs.
 #[derive(Clone, Debug)]
@@ -36,8 +37,8 @@ pub struct ContainerdConfig {
     pub binary: PathBuf,
     /// The runtimes other than the runc in the `PATH`.
     pub handlers: Handlers,
-    /// The runtime of pods without a RuntimeClass.
-    pub default_handler: String,
+    /// The runtime of pods without a RuntimeClass. Without one, it is chosen at the start.
+    pub default_handler: Option<String>,
     /// The parent of containerd's own cgroup; empty to stay in the cgroup of the calling process.
     pub cgroup_parent: String,
     /// Whether the network namespaces of pods are in `/var/run/netns`, where add-ons such as Multus
@@ -63,7 +64,7 @@ impl ContainerdConfig {
             binary: find_program("containerd", &command::search_path())
                 .unwrap_or_else(|| PathBuf::from("/usr/bin/containerd")),
             handlers: Handlers::new(),
-            default_handler: RUNC.to_owned(),
+            default_handler: None,
             cgroup_parent: String::new(),
             uses_host_netns_dir: false,
             is_externally_managed: false,
@@ -73,6 +74,11 @@ impl ContainerdConfig {
     /// The file with the process ID of the containerd that this crate started.
     pub fn pid_file(&self) -> PathBuf {
         self.state_dir.with_extension("pid")
+    }
+
+    /// The directory of Kontiki's shim.
+    pub fn shim_dir(&self) -> PathBuf {
+        self.root_dir.join("kontiki-shim")
     }
 
     /// The directory that has a file for each imported name, with the image's name and digest.
@@ -93,13 +99,13 @@ impl ContainerdConfig {
             let (name, binary) = (name.clone(), file.clone());
             return Err(Error::HandlerMissing { name, binary });
         }
-        let name = &self.default_handler;
+        let name = self.default_handler.as_deref().unwrap_or(RUNC);
         if name == RUNC || self.handlers.contains_key(name) {
             return Ok(());
         }
         let known = [RUNC.to_owned()].into_iter();
         Err(Error::DefaultHandlerUnknown {
-            name: name.clone(),
+            name: name.to_owned(),
             known: known.chain(self.handlers.keys().cloned()).collect(),
         })
     }
@@ -248,13 +254,14 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line(format!("snapshotter = {}", toml_string(snapshotter)));
     line(format!(
         "default_runtime_name = {}",
-        toml_string(&config.default_handler)
+        toml_string(config.default_handler.as_deref().unwrap_or(RUNC))
     ));
+    let shim = shim::find(&config.shim_dir());
     if !config.handlers.contains_key(RUNC) {
-        line(handlers::toml(RUNC, None));
+        line(handlers::toml(RUNC, None, shim.as_deref()));
     }
     for (name, binary) in &config.handlers {
-        line(handlers::toml(name, Some(binary)));
+        line(handlers::toml(name, Some(binary), shim.as_deref()));
     }
     // containerd 2.4 has only `bin_dirs`, but converts `bin_dir` in a file of version 2.
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".cni]".into());
@@ -263,6 +270,8 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
         toml_string(&config.cni_bin_dir),
         toml_string(&config.cni_conf_dir)
     ));
+    // containerd 2 then runs no plugin `loopback`. Earlier versions ignore the setting.
+    line("use_internal_loopback = true".into());
     // From 2.1 on the transfer service would pull, which by default unpacks only for the host's
     // platform, and not for the snapshotter `native`. Earlier versions ignore the section.
     line("\n[plugins.\"io.containerd.cri.v1.images\"]\nuse_local_image_pull = true".into());

@@ -13,9 +13,12 @@ use rustix::process::{Pid, Signal};
 
 /// The runtime that every node has.
 pub const RUNC: &str = "runc";
+const CRUN: &str = "crun";
 const RUNC_TYPE: &str = "io.containerd.runc.v2";
 /// An older crun refuses the version of the OCI specification that containerd 2 writes.
 const CRUN_VERSION_MIN: [u32; 3] = [1, 14, 3];
+/// The oldest crun that Kontiki was tested with. It becomes the default without being asked for.
+const CRUN_DEFAULT_VERSION_MIN: [u32; 2] = [1, 8];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const SHIM_PREFIX: &str = "containerd-shim-";
 
@@ -97,6 +100,24 @@ pub async fn find_problem(handlers: &Handlers, containerd: &Path) -> Option<Stri
         }
     }
     None
+}
+
+/// The handler for pods without a RuntimeClass: crun if it can run them, and else runc.
+pub(crate) async fn choose_default(handlers: &Handlers, containerd: &Path) -> &'static str {
+    let Some(binary) = handlers.get(CRUN) else {
+        return RUNC;
+    };
+    let text = print_version(binary).await.unwrap_or_default();
+    // Without libseccomp it would ignore the profiles of pods.
+    let is_complete = text.contains("+SECCOMP");
+    let only = Handlers::from([(CRUN.to_owned(), binary.clone())]);
+    match is_complete
+        && version_in(&text) >= CRUN_DEFAULT_VERSION_MIN.to_vec()
+        && find_problem(&only, containerd).await.is_none()
+    {
+        true => CRUN,
+        false => RUNC,
+    }
 }
 
 async fn print_version(binary: &Path) -> Result<String, String> {
@@ -185,8 +206,8 @@ fn shim_type(binary: &Path) -> Option<String> {
 }
 
 /// The tables of one handler, in version 2 of the format, which containerd 2 converts. Without a
-/// binary, it is the runc in the `PATH`.
-pub(crate) fn toml(name: &str, binary: Option<&Path>) -> String {
+/// binary, it is the runc in the `PATH`. Without a shim, containerd runs its own.
+pub(crate) fn toml(name: &str, binary: Option<&Path>, shim: Option<&Path>) -> String {
     let table = format!("plugins.\"io.containerd.grpc.v1.cri\".containerd.runtimes.{name}");
     let path = binary.map(toml_string);
     if let Some((kind, path)) = binary.and_then(shim_type).zip(path.as_ref()) {
@@ -198,8 +219,9 @@ pub(crate) fn toml(name: &str, binary: Option<&Path>) -> String {
         );
     }
     let binary = path.map_or_default(|path| format!("\nBinaryName = {path}"));
+    let shim = shim.map_or_default(|shim| format!("\nruntime_path = {}", toml_string(shim)));
     format!(
-        "\n[{table}]\nruntime_type = \"{RUNC_TYPE}\"\n\n[{table}.options]\nSystemdCgroup = false{binary}"
+        "\n[{table}]\nruntime_type = \"{RUNC_TYPE}\"{shim}\n\n[{table}.options]\nSystemdCgroup = false{binary}"
     )
 }
 
@@ -210,13 +232,23 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_runtime_that_cannot_run_pods_is_named() {
+    async fn a_runtime_that_cannot_run_pods_is_named_and_is_not_the_default() {
         const CONTAINERD_2: &str = "echo containerd github.com/containerd/containerd/v2 v2.1.9";
-        for (crun, containerd, want) in [
-            ("echo crun version 1.8.1", CONTAINERD_2, "needs crun 1.14.3"),
-            ("echo crun version 1.21", CONTAINERD_2, ""),
-            ("echo crun version 1.8.1", "echo containerd 1.6.20~ds1", ""),
-            ("echo no libyajl >&2; exit 127", CONTAINERD_2, "no libyajl"),
+        const CONTAINERD_1: &str = "echo containerd 1.6.20~ds1";
+        let crun = |version: &str| format!("echo crun version {version}");
+        let broken = "echo no libyajl >&2; exit 127".to_owned();
+        for (crun, containerd, want, default) in [
+            (
+                crun("1.8.1 +SECCOMP"),
+                CONTAINERD_2,
+                "needs crun 1.14.3",
+                RUNC,
+            ),
+            (crun("1.21 +SECCOMP"), CONTAINERD_2, "", CRUN),
+            (crun("1.21"), CONTAINERD_2, "", RUNC),
+            (crun("1.8.1 +SECCOMP"), CONTAINERD_1, "", CRUN),
+            (crun("0.17 +SECCOMP"), CONTAINERD_1, "", RUNC),
+            (broken, CONTAINERD_2, "no libyajl", RUNC),
         ] {
             let dir = tempfile::tempdir().expect("a directory");
             let script = |name: &str, body: &str| {
@@ -225,8 +257,14 @@ mod tests {
                 fs::set_permissions(&file, PermissionsExt::from_mode(0o755)).expect("set");
                 file
             };
-            let handlers = Handlers::from([("crun".to_owned(), script("crun", crun))]);
-            let problem = find_problem(&handlers, &script("containerd", containerd)).await;
+            let handlers = Handlers::from([("crun".to_owned(), script("crun", &crun))]);
+            let containerd = script("containerd", containerd);
+            assert_eq!(
+                choose_default(&handlers, &containerd).await,
+                default,
+                "{crun}"
+            );
+            let problem = find_problem(&handlers, &containerd).await;
             let problem = problem.unwrap_or_default();
             assert!(
                 problem.contains(want) && problem.is_empty() == want.is_empty(),
@@ -250,7 +288,8 @@ mod tests {
         let mut found = find(dir.path().as_os_str());
         found.retain(|_, file| file.starts_with(dir.path()));
         assert_eq!(Vec::from_iter(found.keys()), ["nvidia", "runsc"]);
-        let text = |name: &str| toml(name, Some(&found[name]));
+        let text = |name: &str| toml(name, Some(&found[name]), Some(Path::new("/own")));
+        assert!(text("nvidia").contains("\"/own\"") && !text("runsc").contains("\"/own\""));
         assert!(text("runsc").contains("runtime_type = \"io.containerd.runsc.v1\""));
         assert!(text("nvidia").contains(RUNC_TYPE) && text("nvidia").contains("BinaryName"));
     }

@@ -12,6 +12,7 @@ mod error;
 pub mod handlers;
 pub mod images;
 pub mod pause;
+pub mod shim;
 pub mod supervisor;
 pub mod teardown;
 

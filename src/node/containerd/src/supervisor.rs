@@ -18,6 +18,7 @@ use tokio::time::Instant;
 
 use crate::config::{ContainerdConfig, HostRestrictions, containerd_toml};
 use crate::error::{Error, SOCKET_TIMEOUT};
+use crate::handlers;
 
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -30,6 +31,8 @@ const ADOPTED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A larger log is moved to a file that ends in `.1`.
 const LOG_BYTES_MAX: u64 = 16 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// By how many percent containerd's heap grows between collections. The shim does not pass it on.
+const GOGC: &str = "40";
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A supervised containerd whose socket accepts connections.
@@ -50,12 +53,16 @@ impl Containerd {
     /// # Errors
     /// A binary is missing, a path cannot be written, or the socket does not accept connections in
     /// time.
-    pub async fn start(config: ContainerdConfig, tasks: &Tasks) -> Result<Containerd, Error> {
+    pub async fn start(mut config: ContainerdConfig, tasks: &Tasks) -> Result<Containerd, Error> {
         if config.is_externally_managed {
             wait_for_socket(&config).await?;
             return Ok(Containerd { config });
         }
         check_binaries(&config)?;
+        if config.default_handler.is_none() {
+            let name = handlers::choose_default(&config.handlers, &config.binary).await;
+            config.default_handler = Some(name.to_owned());
+        }
         if let Some(warning) = kontiki_host::selinux::warning() {
             tracing::warn!("{warning}");
         }
@@ -192,7 +199,7 @@ fn config_text(config: &ContainerdConfig) -> String {
 
 fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
     let cgroups = kontiki_host::cgroups::KernelCgroups::default();
-    crate::handlers::kill_containers_without_runtime(&config.state_dir, &cgroups);
+    handlers::kill_containers_without_runtime(&config.state_dir, &cgroups);
     let text = config_text(config);
     fs::write(&config.config_file, text).map_err(|source| Error::Write {
         path: config.config_file.clone(),
@@ -212,6 +219,7 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         .arg("--config")
         .arg(&config.config_file)
         .env("PATH", config.search_path())
+        .env("GOGC", std::env::var_os("GOGC").unwrap_or(GOGC.into()))
         // runc would wait for each container to report its readiness to systemd.
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
