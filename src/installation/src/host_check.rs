@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use kontiki_config::machine::MachineRole;
-use kontiki_config::{NetworkMode, ProxyMode, STANDARD_CNI_BIN_DIR};
+use kontiki_config::{NetworkMode, ProxyMode};
 use kontiki_host::command::find_program;
 use kontiki_host::nft::NFT;
 
 use crate::checks::{Severity, kernel};
 use crate::config::KontikiConfig;
-use crate::host_facts::packaged_cni_bin_dir;
 use crate::{runtime, service};
 
 /// The services of other distributions that run a kubelet.
@@ -133,18 +132,12 @@ pub fn check_kernel(mode: Option<NetworkMode>) -> Result<()> {
 fn missing_packages(config: &KontikiConfig) -> Vec<&'static str> {
     let runtime = runtime::containerd_config(config);
     let has = |program| find_program(program, &runtime.search_path()).is_some();
-    // The first start fills the standard directory.
-    let is_standard = config.runtime.cni_bin_dir == Path::new(STANDARD_CNI_BIN_DIR);
-    let has_plugins = config.network.built_in_mode().is_none()
-        || config.runtime.cni_bin_dir.join("bridge").is_file()
-        || is_standard && packaged_cni_bin_dir().join("bridge").is_file();
     let packages = [
         (
             "containerd",
             runtime.is_externally_managed || runtime.binary.is_file(),
         ),
         ("runc", runtime.is_externally_managed || has("runc")),
-        ("containernetworking-plugins", has_plugins),
         ("nftables", has("nft")),
     ];
     let missing = packages.into_iter().filter(|(_, is_present)| !is_present);

@@ -8,6 +8,14 @@ use crate::config::KontikiConfig;
 /// Where add-ons expect the configuration of the pod network, and put theirs.
 const STANDARD_CNI_CONF_DIR: &str = "/etc/cni/net.d";
 
+/// Whether the CNI plugins and their configuration are in the data directory. A second node on the
+/// host leaves the shared directories as they are.
+pub fn has_private_cni_dirs(config: &KontikiConfig) -> bool {
+    !config.owns_host_paths()
+        && config.network.built_in_mode().is_some()
+        && config.runtime.endpoint.is_none()
+}
+
 /// The configuration of containerd.
 pub fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
@@ -16,6 +24,11 @@ pub fn containerd_config(config: &KontikiConfig) -> ContainerdConfig {
     runtime.uses_host_netns_dir = config.owns_host_paths();
     if config.owns_host_paths() || config.network.built_in_mode().is_none() {
         runtime.cni_conf_dir = STANDARD_CNI_CONF_DIR.into();
+    }
+    if has_private_cni_dirs(config) {
+        runtime.cni_bin_dir = config.data_dir.join("cni/bin");
+        // After a rollback, 0.2.0 would keep the plugin in its `net.d`, and not find the binary.
+        runtime.cni_conf_dir = config.data_dir.join("cni/conf.d");
     }
     if let Some(binary) = &config.runtime.containerd {
         runtime.binary.clone_from(binary);
@@ -42,15 +55,16 @@ pub fn pod_network_config(config: &KontikiConfig) -> NetworkConfig {
         service_cidr,
     });
     let defaults = NetworkConfig::new(&config.node.name, families);
+    let runtime = containerd_config(config);
     NetworkConfig {
         cni_conf_dir: match config.network.built_in_mode() {
             // The directory may have the file of the node that owns it.
             None if !config.owns_host_paths() => {
                 ContainerdConfig::new(&config.data_dir, &config.run_dir).cni_conf_dir
             }
-            _ => containerd_config(config).cni_conf_dir,
+            _ => runtime.cni_conf_dir,
         },
-        cni_bin_dir: config.runtime.cni_bin_dir.clone(),
+        cni_bin_dir: runtime.cni_bin_dir,
         ipam_dir: config.data_dir.join("cni/networks"),
         wireguard_key_file: kontiki_migrations::directories::wireguard_key(
             &config.data_dir,

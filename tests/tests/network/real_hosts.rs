@@ -100,7 +100,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
         flush_own_tables,
         &format!("nft flush ruleset; {firewall}"),
         "iptables -F KONTIKI-FORWARD",
-        "iptables -t nat -F PREROUTING",
+        "nft flush table ip kontiki-host-ports",
         "iptables-legacy -P FORWARD DROP",
         "echo 0 >/proc/sys/net/ipv4/ip_forward",
         "echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables",
@@ -117,6 +117,7 @@ fn pods_work_behind_a_firewall_and_after_its_reload() -> Result<()> {
         "ip kontiki-proxy",
         "ip kontiki-network",
         "ip kontiki-network-policy",
+        "ip kontiki-host-ports",
         "bridge kontiki-sources",
     ] {
         let reload = format!(

@@ -96,18 +96,21 @@ fn add_ons_build_on_the_built_in_pod_network_and_other_networks_are_reported() -
     shell(&lab, "rm /opt/cni/bin/bridge /opt/cni/bin/macvlan")?;
     lab.run_subcommand("restart", &[NODE])?;
     wait::until("the node has copied the plugins", DEADLINE, || {
-        shell(&lab, "cd /opt/cni/bin && test -x bridge -a -x macvlan")
+        shell(
+            &lab,
+            "cd /opt/cni/bin && test -x bridge -a -x macvlan && cmp loopback kontiki-cni",
+        )
     })?;
 
     // As Multus does: a network of another name comes first, and calls the built-in one.
     let built_in = shell(&lab, "cat /etc/cni/net.d/05-kontiki.conflist")?;
-    let mut bridge = serde_json::from_str::<Value>(&built_in)?["plugins"][0].take();
-    (bridge["name"], bridge["cniVersion"]) = ("kontiki".into(), "1.0.0".into());
+    let mut plugin = serde_json::from_str::<Value>(&built_in)?["plugins"][0].take();
+    (plugin["name"], plugin["cniVersion"]) = ("kontiki".into(), "1.0.0".into());
     let front =
         json!({"cniVersion": "1.0.0", "name": "in-front", "type": "front", "calls": "kontiki"});
     let install = format!(
-        "cd /opt/cni/bin && echo '{bridge}' > /run/delegate && \
-         printf '#!/bin/sh\\ncat > /run/called\\nexec /opt/cni/bin/bridge < /run/delegate\\n' > front && \
+        "cd /opt/cni/bin && echo '{plugin}' > /run/delegate && \
+         printf '#!/bin/sh\\ncat > /run/called\\nexec /opt/cni/bin/kontiki-cni < /run/delegate\\n' > front && \
          chmod +x front && cd /etc/cni/net.d && echo '{front}' > .new && mv .new 00-front.conf && \
          sed s/kontiki/other/ 00-front.conf > .new && mv .new 10-flannel.conf"
     );

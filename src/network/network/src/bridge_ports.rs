@@ -1,5 +1,5 @@
 //! Connects running pods again after another program has removed their bridge or its addresses.
-//! The CNI plugin `bridge` sets both up only when a pod starts.
+//! The CNI plugin sets both up only when a pod starts.
 
 use std::net::IpAddr;
 

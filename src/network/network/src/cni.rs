@@ -1,11 +1,12 @@
 //! Builds, writes and removes the CNI configuration file, which the container runtime passes to the
-//! CNI plugins. Cleanup also removes the addresses that `host-local` has allocated.
+//! CNI plugins. Cleanup also removes the addresses that they have allocated.
 //!
 //! Add-ons share the file's directory. Multus puts its own file first and delegates to this one;
 //! Istio and Linkerd append their plugin to this one.
 
+mod install;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,21 +17,28 @@ use kontiki_api::object::{list, text};
 use kontiki_api::view;
 use kontiki_base::files::ignore_not_found;
 use kontiki_base::{DualStack, HasIpFamily, Tasks, files};
+use kontiki_host::command::{find_program, search_path};
 use kontiki_json::{Value, json};
 use kontiki_reconcile::{Api, NodeField, NodePatcher};
 use serde::Deserialize;
 
-/// The name of the network, and of the directory in which `host-local` keeps allocated addresses.
+pub use install::{
+    check_plugins, install_own_plugin, link_plugins, provide_plugins, remove_copied_plugins,
+};
+
+/// The name of the network, and of the directory in which the plugins keep allocated addresses.
 pub const NETWORK_NAME: &str = "kontiki";
 /// The name of the configuration file. The runtime uses the first file by name, so this one sorts
 /// before the files of distribution packages.
 pub const FILE_NAME: &str = "05-kontiki.conflist";
 /// Where libcni keeps the arguments and the result of each attachment.
 pub(crate) const CACHE_DIR: &str = "/var/lib/cni/results";
-/// The plugins that the configuration names.
-const PLUGINS: [&str; 4] = ["bridge", "host-local", "portmap", "loopback"];
-/// Lists the copies of [`provide_plugins`] in their directory, one per line.
-const COPIES_FILE: &str = ".kontiki-copies";
+/// The binary of `podprograms/cni`.
+pub const OWN_PLUGIN: &str = "kontiki-cni";
+/// containerd 1 runs this plugin for every pod, whatever the configuration is.
+const LOOPBACK: &str = "loopback";
+/// The nftables table of [`OWN_PLUGIN`], in each family.
+pub(crate) const HOST_PORTS_TABLE: &str = "kontiki-host-ports";
 /// Words in the names of the files of container engines, which are not meant for pods.
 const OTHER_ENGINES: [&str; 4] = ["podman", "nerdctl", "crio", "loopback"];
 const CONFLICT: NodeField = NodeField::Condition {
@@ -44,7 +52,9 @@ const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub enum CniError {
     /// A plugin is missing.
     #[error(
-        "the CNI plugin {} is missing; on Debian: apt-get install containernetworking-plugins",
+        "the CNI plugin {} is missing: set runtime.cniBinDir to a writable directory in which the \
+         runtime looks for plugins, or install the standard ones (on Debian: apt-get install \
+         containernetworking-plugins)",
         .0.display()
     )]
     PluginMissing(PathBuf),
@@ -61,22 +71,79 @@ pub enum CniError {
     },
 }
 
+/// The plugins that connect pods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Plugins {
+    /// [`OWN_PLUGIN`].
+    Own,
+    /// `bridge`, `host-local` and `portmap`, for a runtime that does not have [`OWN_PLUGIN`].
+    Standard,
+}
+
+impl Plugins {
+    /// The binaries that the runtime needs.
+    fn names(self) -> &'static [&'static str] {
+        match self {
+            Plugins::Own => &[OWN_PLUGIN, LOOPBACK],
+            Plugins::Standard => &["bridge", "host-local", "portmap", LOOPBACK],
+        }
+    }
+}
+
 /// The parameters of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CniConfig {
+    /// The plugins.
+    pub plugins: Plugins,
     /// The bridge of the pods.
     pub bridge: String,
     /// The pod ranges of the node.
     pub pod_cidr: DualStack<IpNet>,
+    /// The Service ranges of the cluster, whose addresses have no host ports.
+    pub service_cidrs: Vec<IpNet>,
     /// The MTU of the pods.
     pub mtu_bytes: u32,
-    /// The directory in which `host-local` keeps allocated addresses.
+    /// The directory in which the plugins keep allocated addresses.
     pub ipam_dir: PathBuf,
 }
 
 /// The configuration as JSON.
 #[allow(clippy::disallowed_macros, reason = "a file of CNI")]
 pub fn conflist(network: &CniConfig) -> Value {
+    let plugins = match network.plugins {
+        Plugins::Own => {
+            let mut own = own_plugin(&network.bridge, &network.ipam_dir, &network.service_cidrs);
+            own["mtu"] = json!(network.mtu_bytes);
+            own["ranges"] = json!(Vec::from_iter(network.pod_cidr.map(|range| range.trunc())));
+            own["capabilities"] = json!({"portMappings": true});
+            vec![own]
+        }
+        Plugins::Standard => standard_plugins(network),
+    };
+    // The plugins of Debian 11 and Ubuntu 22.04 refuse 1.0.0, also appended ones.
+    json!({"cniVersion": "0.4.0", "name": NETWORK_NAME, "plugins": plugins})
+}
+
+/// The settings of [`OWN_PLUGIN`] that it also needs to restore host ports.
+#[allow(clippy::disallowed_macros, reason = "the input of a CNI plugin")]
+pub(crate) fn own_plugin(bridge: &str, ipam_dir: &Path, service_cidrs: &[IpNet]) -> Value {
+    json!({
+        "type": OWN_PLUGIN,
+        "bridge": bridge,
+        "dataDir": ipam_dir,
+        "serviceRanges": service_cidrs,
+        // Multus, and a containerd that is managed externally, lack the node's `PATH`.
+        "nft": find_program("nft", &search_path()),
+    })
+}
+
+/// The directory in which [`OWN_PLUGIN`] keeps host ports. Once it exists, so does the table of IPv4.
+pub(crate) fn host_ports_dir(ipam_dir: &Path) -> PathBuf {
+    ipam_dir.join(format!("{NETWORK_NAME}.host-ports"))
+}
+
+#[allow(clippy::disallowed_macros, reason = "a file of CNI")]
+fn standard_plugins(network: &CniConfig) -> Vec<Value> {
     let ranges = || network.pod_cidr.into_iter();
     let subnets: Vec<Value> = ranges().map(|r| json!([{"subnet": r.trunc()}])).collect();
     let routes: Vec<Value> = ranges()
@@ -100,83 +167,8 @@ pub fn conflist(network: &CniConfig) -> Value {
             "dataDir": network.ipam_dir,
         },
     });
-    json!({
-        // The plugins of Debian 11 and Ubuntu 22.04 refuse 1.0.0.
-        "cniVersion": "0.4.0",
-        "name": NETWORK_NAME,
-        "plugins": [bridge, {"type": "portmap", "capabilities": {"portMappings": true}, "snat": true}],
-    })
-}
-
-/// Checks that the plugins are installed.
-///
-/// # Errors
-/// A plugin is missing.
-pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
-    let mut paths = PLUGINS.iter().map(|p| bin_dir.join(p));
-    match paths.find(|p| !p.is_file()) {
-        Some(missing) => Err(CniError::PluginMissing(missing)),
-        None => Ok(()),
-    }
-}
-
-/// The line of a copy in [`COPIES_FILE`], which differs once the file is replaced.
-fn identity(path: &Path) -> io::Result<String> {
-    let file = fs::metadata(path)?;
-    let (name, size) = (path.display(), file.size());
-    let (seconds, nanos) = (file.mtime(), file.mtime_nsec());
-    Ok(format!("{name} {size} {seconds}.{nanos}\n"))
-}
-
-/// Removes the copies that [`provide_plugins`] has made, and no other plugins.
-///
-/// # Errors
-/// A copy cannot be removed.
-pub fn remove_copied_plugins(dir: &Path) -> io::Result<()> {
-    let record = dir.join(COPIES_FILE);
-    let Some(copies) = files::if_exists(fs::read_to_string(&record))? else {
-        return Ok(());
-    };
-    for plugin in fs::read_dir(dir)? {
-        let path = plugin?.path();
-        if identity(&path).is_ok_and(|line| copies.contains(&line)) {
-            fs::remove_file(path)?;
-        }
-    }
-    fs::remove_file(record)
-}
-
-/// Copies the plugins that `to` lacks, and updates earlier copies. What an add-on or the
-/// administrator has installed stays. Pod networks such as flannel and Multus install only their
-/// own, and call the standard ones. Links would lead nowhere in their containers. The call blocks.
-///
-/// # Errors
-/// A plugin cannot be copied.
-pub fn provide_plugins(from: &Path, to: &Path) -> Result<(), CniError> {
-    let record = to.join(COPIES_FILE);
-    let mut copies = fs::read_to_string(&record).unwrap_or_default();
-    let mut provide = |source: &Path, path: &Path| {
-        let old = files::if_exists(identity(path))?;
-        if !source.is_file() || old.as_ref().is_some_and(|old| !copies.contains(old)) {
-            return Ok(());
-        }
-        let program = fs::read(source)?;
-        if let Some(old) = &old {
-            if fs::read(path)? == program {
-                return Ok(());
-            }
-            copies = copies.replace(old, "");
-        }
-        fs::create_dir_all(to)?;
-        files::replace(path, program, 0o755)?;
-        copies += &identity(path)?;
-        files::replace(&record, &copies, 0o644)
-    };
-    for plugin in fs::read_dir(from).into_iter().flatten().flatten() {
-        let path = to.join(plugin.file_name());
-        provide(&plugin.path(), &path).map_err(file_error("write", path))?;
-    }
-    Ok(())
+    let portmap = json!({"type": "portmap", "capabilities": {"portMappings": true}, "snat": true});
+    vec![bridge, portmap]
 }
 
 /// Writes the configuration atomically, and keeps the plugins that add-ons have appended. Returns
@@ -190,7 +182,8 @@ pub fn write(conf_dir: &Path, network: &CniConfig) -> Result<bool, CniError> {
     let old = read_json(&path).unwrap_or_default();
     let mut new = conflist(network);
     if let Some(plugins) = new["plugins"].as_array_mut() {
-        let is_appended = |plugin: &&Value| !PLUGINS.contains(&text(plugin, &["type"]));
+        let built_in = [Plugins::Own.names(), Plugins::Standard.names()].concat();
+        let is_appended = |plugin: &&Value| !built_in.contains(&text(plugin, &["type"]));
         plugins.extend(list(&old, &["plugins"]).iter().filter(is_appended).cloned());
     }
     if old == new {
@@ -288,7 +281,7 @@ pub(crate) struct IpConfig {
 
 /// The sandboxes in this network.
 pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Attachment> {
-    // `host-local` has a file for each address in use, with its sandbox and interface.
+    // The plugins have a file for each address in use, with its sandbox and interface.
     let addresses = fs::read_dir(ipam_dir.join(NETWORK_NAME))
         .into_iter()
         .flatten();
@@ -317,15 +310,17 @@ pub(crate) fn attachments(ipam_dir: &Path) -> Vec<Attachment> {
     owners.iter().filter_map(read).collect()
 }
 
-/// Removes the configuration and the allocated addresses.
+/// Removes the configuration, the allocated addresses and the files of host ports.
 ///
 /// # Errors
 /// A file or directory cannot be removed.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<(), CniError> {
     let path = conf_dir.join(FILE_NAME);
     ignore_not_found(fs::remove_file(&path)).map_err(file_error("remove", path))?;
-    let path = ipam_dir.join(NETWORK_NAME);
-    ignore_not_found(fs::remove_dir_all(&path)).map_err(file_error("remove", path))
+    for path in [ipam_dir.join(NETWORK_NAME), host_ports_dir(ipam_dir)] {
+        ignore_not_found(fs::remove_dir_all(&path)).map_err(file_error("remove", path))?;
+    }
+    Ok(())
 }
 
 fn file_error(action: &'static str, path: PathBuf) -> impl FnOnce(io::Error) -> CniError {
@@ -342,7 +337,9 @@ mod tests {
 
     fn network() -> CniConfig {
         CniConfig {
+            plugins: Plugins::Own,
             bridge: "kontiki0".into(),
+            service_cidrs: Vec::new(),
             pod_cidr: "10.244.3.0/24".parse().expect("valid"),
             mtu_bytes: 1450,
             ipam_dir: "/var/lib/cni/networks".into(),
@@ -352,10 +349,7 @@ mod tests {
     #[test]
     fn the_configuration_has_range_bridge_and_mtu() {
         let c = conflist(&network());
-        assert_eq!(
-            c["plugins"][0]["ipam"]["ranges"][0][0]["subnet"],
-            "10.244.3.0/24"
-        );
+        assert_eq!(c["plugins"][0]["ranges"][0], "10.244.3.0/24");
         assert_eq!(
             (&c["plugins"][0]["bridge"], &c["plugins"][0]["mtu"]),
             (&"kontiki0".into(), &1450.into())
@@ -399,7 +393,7 @@ mod tests {
         assert!(write(dir.path(), &other).expect("writable"));
         let written = read_json(&path).expect("JSON");
         assert_eq!(written["plugins"][0]["mtu"], 1400);
-        assert_eq!(list(&written, &["plugins"])[2..], [istio]);
+        assert_eq!(list(&written, &["plugins"])[1..], [istio]);
     }
 
     #[test]
@@ -424,25 +418,20 @@ mod tests {
     }
 
     #[test]
-    fn copies_follow_the_package_and_plugins_of_others_stay() {
-        let [from, to] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let (from, to) = (from.path(), to.path().join("bin"));
-        let install = |version| {
-            for name in ["bridge", "portmap"] {
-                fs::write(from.join(name), version).expect("writable");
-            }
-            provide_plugins(from, &to).expect("copied");
-            ["bridge", "portmap"].map(|name| fs::read_to_string(to.join(name)).expect("it exists"))
-        };
-        assert_eq!(install("1"), ["1", "1"]);
-        fs::write(to.join("portmap"), "of an add-on").expect("writable");
-        assert_eq!(install("2"), ["2", "of an add-on"]);
-        assert_eq!(install("3"), ["3", "of an add-on"]);
-    }
-
-    #[test]
-    fn a_missing_plugin_names_its_package() {
-        let e = check_plugins(Path::new("/nonexistent")).expect_err("there is none");
-        assert!(e.to_string().contains("containernetworking-plugins"), "{e}");
+    fn an_upgrade_drops_the_standard_plugins_and_keeps_appended_ones() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (path, istio) = (dir.path().join(FILE_NAME), json!({"type": "istio-cni"}));
+        let mut old = conflist(&CniConfig {
+            plugins: Plugins::Standard,
+            ..network()
+        });
+        // As 0.2.0 leaves the file after a rollback.
+        let plugins = old["plugins"].as_array_mut().expect("a list");
+        plugins.extend([json!({"type": OWN_PLUGIN}), istio.clone()]);
+        fs::write(&path, old.to_string()).expect("writable");
+        assert!(write(dir.path(), &network()).expect("writable"));
+        let own = conflist(&network())["plugins"][0].take();
+        let written = read_json(&path).expect("JSON");
+        assert_eq!(list(&written, &["plugins"]), [own, istio]);
     }
 }

@@ -10,6 +10,8 @@ use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 use kontiki_config::NetworkMode;
 use kontiki_reconcile::sites::Location;
 
+use crate::cni::Plugins;
+
 /// The addresses of one IP family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIpAndCidrs {
@@ -56,7 +58,9 @@ pub struct NetworkConfig {
     pub cni_conf_dir: PathBuf,
     /// The directory of the CNI plugins.
     pub cni_bin_dir: PathBuf,
-    /// The directory in which `host-local` keeps allocated addresses.
+    /// The plugins in it that connect pods.
+    pub cni_plugins: Plugins,
+    /// The directory in which the plugins keep allocated addresses.
     pub ipam_dir: PathBuf,
     /// The file with the private key for [`NetworkMode::WireGuard`]. It is created if it does not
     /// exist.
@@ -79,7 +83,11 @@ impl NetworkConfig {
         }
     }
 
-    /// The defaults for a node: Debian's paths.
+    pub(crate) fn service_cidrs(&self) -> Vec<IpNet> {
+        Vec::from_iter(self.families.into_iter().map(|family| family.service_cidr))
+    }
+
+    /// The defaults for a node: Debian's paths and plugins.
     pub fn new(node_name: impl Into<String>, families: DualStack<NodeIpAndCidrs>) -> NetworkConfig {
         NetworkConfig {
             node_name: node_name.into(),
@@ -89,6 +97,7 @@ impl NetworkConfig {
             allows_unencrypted_sites: false,
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
+            cni_plugins: Plugins::Standard,
             ipam_dir: "/var/lib/cni/networks".into(),
             wireguard_key_file: "/etc/kontiki/wireguard.key".into(),
             bridge: "kontiki0".into(),

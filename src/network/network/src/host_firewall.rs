@@ -3,7 +3,7 @@
 //! A packet has to pass every table, so no rule of Kontiki's own tables overrules a drop in
 //! another. [`iptables`] adds exceptions to the chains that Docker and ufw close. Other tables of
 //! nftables stay as they are, and are reported in a condition of the Node. [`host_ports`] restores
-//! what the reload of a firewall has taken from the CNI plugin `portmap`.
+//! what the reload of a firewall has taken from the CNI plugin.
 
 mod host_ports;
 mod iptables;

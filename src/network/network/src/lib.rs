@@ -1,4 +1,4 @@
-//! The pod network: connects the pods of a node to a bridge with CNI plugins, and routes packets to
+//! The pod network: connects the pods of a node to a bridge with a CNI plugin, and routes packets to
 //! the pods of other nodes.
 //!
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the local Node has a
@@ -11,7 +11,7 @@
 //! reason. Everything stays in the kernel when the process stops, and the next one adopts it; only
 //! [`cleanup`] removes it. Packets to pod addresses without a node are rejected on the node. This
 //! crate does not handle Services or policies, and changes only its own routes, rules, links and
-//! nftables table, apart from the jumps that [`host_firewall`] adds.
+//! nftables tables, apart from the jumps that [`host_firewall`] adds.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_macros))]
 

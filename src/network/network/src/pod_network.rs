@@ -79,7 +79,7 @@ impl PodNetwork {
         host: &HostNetwork,
         tasks: &Tasks,
     ) -> Result<PodNetwork, NetworkError> {
-        cni::check_plugins(&config.cni_bin_dir)?;
+        cni::check_plugins(&config.cni_bin_dir, config.cni_plugins)?;
         find_underlays(&config, &*host.links).await?;
         for family in config.families {
             let routes = host.links.routes(family.family()).await?;
@@ -400,6 +400,8 @@ impl PodNetworkReconciler {
         }
         let connected = routing_state::reconcile(&self.host, families, &routing).await;
         let network = CniConfig {
+            plugins: config.cni_plugins,
+            service_cidrs: config.service_cidrs(),
             bridge: config.bridge,
             pod_cidr,
             mtu_bytes,
@@ -576,6 +578,8 @@ pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), N
         let table = nft::qualified_table_name(family, masquerade::TABLE);
         tables = tables.and(host.nft.delete_tables(&[&table]).await);
     }
+    let [v4, v6] = IpFamily::ALL.map(|f| nft::qualified_table_name(f, cni::HOST_PORTS_TABLE));
+    tables = tables.and(host.nft.delete_tables(&[&v4, &v6]).await);
     // A kernel without bridge tables refuses this.
     drop(host.nft.delete_tables(&[crate::source_filter::TABLE]).await);
     let vxlan = host.links.remove_link(VXLAN_LINK).await;

@@ -153,6 +153,10 @@ fn mount_file_systems(spec: &LabNodeSpec) -> Result<(), Error> {
         )
         .map_err(|e| file_error("mount an overlay on", target)(e.into()))?;
     }
+    // The node would take the host's plugin for the administrator's, and not install its own.
+    if !is_bundled && !disk.join("cni/loopback").exists() {
+        drop(std::fs::remove_file("/opt/cni/bin/loopback"));
+    }
     // State and keys are directly on the disk, bypassing the overlay, so that fsync reaches the
     // disk.
     for (dir, target) in [

@@ -16,7 +16,7 @@ use kontiki_reconcile::fake::FakeApi;
 
 use crate::tests::support::{
     TIMEOUT, node_config, node_object, run_cni_plugins, run_pod_network_until_ready_and,
-    source_address_seen_by_server, wait_until_ready,
+    source_address_seen_by_server, standard_node_config, wait_until_ready,
 };
 
 const ADDRESS: [u8; 4] = [192, 0, 2, 1];
@@ -192,8 +192,13 @@ fn node_and_external_host() -> (NetworkNamespace, NetworkNamespace) {
 #[test]
 #[ignore = "needs root"]
 fn only_packets_that_leave_the_cluster_are_masqueraded() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let config = node_config("n1", ADDRESS.into(), dir.path());
+    for node_config in [node_config, standard_node_config] {
+        let dir = tempfile::tempdir().expect("a directory");
+        check_masquerading(&node_config("n1", ADDRESS.into(), dir.path()));
+    }
+}
+
+fn check_masquerading(config: &NetworkConfig) {
     let (node_ns, external) = node_and_external_host();
     // Packets to unknown pods must not use this route.
     node_ns.ip("route add default via 192.0.2.2");
@@ -202,11 +207,11 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
         known::nodes(),
         node_object("n1", ADDRESS.into(), "10.244.7.0/24"),
     );
-    run_pod_network_until_ready_and(&node_ns, &config, &api, || true);
+    run_pod_network_until_ready_and(&node_ns, config, &api, || true);
     let (a, b) = (NetworkNamespace::new("a"), NetworkNamespace::new("b"));
     let port_mappings = json!([{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]);
-    run_cni_plugins(&config, &node_ns, &a, "ADD", &port_mappings);
-    run_cni_plugins(&config, &node_ns, &b, "ADD", &Value::Null);
+    run_cni_plugins(config, &node_ns, &a, "ADD", &port_mappings);
+    run_cni_plugins(config, &node_ns, &b, "ADD", &Value::Null);
     assert_eq!(
         source_address_seen_by_server(&a, "10.244.7.3:7000", &b),
         "10.244.7.2"
@@ -238,13 +243,13 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
     let refused = refused.expect_err("no node has this pod").kind();
     assert_eq!(refused, std::io::ErrorKind::HostUnreachable);
 
-    run_cni_plugins(&config, &node_ns, &a, "DEL", &port_mappings);
-    run_cni_plugins(&config, &node_ns, &b, "DEL", &Value::Null);
+    run_cni_plugins(config, &node_ns, &a, "DEL", &port_mappings);
+    run_cni_plugins(config, &node_ns, &b, "DEL", &Value::Null);
 
     node_ns.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::open_in_current_namespace(&tasks).expect("a netlink socket");
-        cleanup(&config, &host).await.expect("works");
+        cleanup(config, &host).await.expect("works");
         tasks.stop().await;
     });
     let links = node_ns.ip("-br link");
@@ -255,5 +260,6 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
         "{links}"
     );
     assert!(!node_ns.nft("list ruleset").contains("kontiki"));
-    assert!(!config.ipam_dir.join("kontiki").exists());
+    let files = std::fs::read_dir(&config.ipam_dir).expect("it exists");
+    assert_eq!(files.count(), 0);
 }

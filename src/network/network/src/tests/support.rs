@@ -3,11 +3,11 @@
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::cni::FILE_NAME;
+use crate::cni::{self, FILE_NAME, Plugins};
 use crate::{NetworkConfig, NetworkStatus, NodeIpAndCidrs, PodNetwork};
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
@@ -30,8 +30,40 @@ pub(crate) fn node_object(name: &str, address: Ipv4Addr, range: &str) -> Value {
     })
 }
 
-/// The configuration of a node with its files in this directory.
+/// The plugin that the build script of `kontiki` has built.
+fn built_plugin() -> Option<PathBuf> {
+    let target = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
+    let file = format!("podprograms/{target}/release/{}", cni::OWN_PLUGIN);
+    let test = std::env::current_exe().ok()?;
+    test.ancestors()
+        .map(|dir| dir.join(&file))
+        .find(|path| path.exists())
+}
+
+/// The configuration of a node with its files in this directory. Where the own plugin has not been
+/// built, as in a virtual machine, it has the standard ones.
 pub(crate) fn node_config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkConfig {
+    let standard = standard_node_config(name, address, dir);
+    let Some(plugin) = built_plugin() else {
+        return standard;
+    };
+    // A copy could not be run while a concurrent test's child still has it open for writing.
+    let cni_bin_dir = dir.join("bin");
+    std::fs::create_dir_all(&cni_bin_dir).expect("writable");
+    for link in [cni::OWN_PLUGIN, "loopback"].map(|name| cni_bin_dir.join(name)) {
+        if !link.exists() {
+            std::os::unix::fs::symlink(&plugin, link).expect("writable");
+        }
+    }
+    NetworkConfig {
+        cni_bin_dir,
+        cni_plugins: Plugins::Own,
+        ..standard
+    }
+}
+
+/// As [`node_config`], with the standard plugins.
+pub(crate) fn standard_node_config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkConfig {
     NetworkConfig {
         cni_conf_dir: dir.join("net.d"),
         ipam_dir: dir.join("ipam"),
