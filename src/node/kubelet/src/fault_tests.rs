@@ -14,6 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
+mod interrupted_starts;
 mod invariants;
 mod node;
 mod pods;

@@ -13,6 +13,7 @@ pub mod probe;
 pub mod prober;
 pub(crate) mod restart_rounds;
 pub(crate) mod shutdown_record;
+pub mod start_record;
 pub mod state;
 pub(crate) mod static_pods;
 pub mod status;

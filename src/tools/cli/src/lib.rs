@@ -25,6 +25,7 @@ use std::process::ExitCode;
 
 use clap::FromArgMatches;
 use kontiki_api::Reason;
+use kontiki_kubelet::runtime::cri::held_connection;
 use kontiki_reconcile::CallError;
 
 pub use commands::cluster::members::peer_address;
@@ -39,6 +40,11 @@ use report::ProblemFound;
 
 /// Runs the command that the arguments of the process name, and prints its error.
 pub fn main(program: &Program) -> ExitCode {
+    let name = std::env::args_os().next();
+    if name.is_some_and(|name| name == held_connection::HOLDER_NAME) {
+        held_connection::hold();
+        return ExitCode::SUCCESS;
+    }
     let arguments = with_command_first(std::env::args_os().collect());
     let matches = commands::command_line().try_get_matches_from(arguments);
     let command = matches.and_then(|matches| Commands::from_arg_matches(&matches));

@@ -62,6 +62,13 @@ pub enum PodCommand {
         /// pod before.
         round: u32,
     },
+    /// Complete the start of a container whose response was lost.
+    ResumeStart {
+        /// The container name.
+        name: String,
+        /// The container ID.
+        id: String,
+    },
     /// Stop a container: its preStop hook, SIGTERM, SIGKILL.
     StopContainer {
         /// The container ID.
@@ -106,7 +113,9 @@ impl PodCommand {
                 PodOperation::RemoveSandbox(id.clone())
             }
             PodCommand::RemoveContainer { id } => PodOperation::RemoveContainer(id.clone()),
-            PodCommand::StartContainer { name, .. } => PodOperation::StartContainer(name.clone()),
+            PodCommand::StartContainer { name, .. } | PodCommand::ResumeStart { name, .. } => {
+                PodOperation::StartContainer(name.clone())
+            }
             PodCommand::StopContainer {
                 name,
                 grace_seconds,
@@ -149,8 +158,11 @@ impl PlanInput<'_> {
     }
 
     fn is_starting(&self, container: &str) -> bool {
+        let interrupted = self.state.runtime.interrupted_starts.get(container);
         let mut operations = self.state.running_operations.iter();
-        operations.any(|o| matches!(o, PodOperation::StartContainer(name) if name == container))
+        interrupted.is_some_and(|start| start.needs_resume)
+            || operations
+                .any(|o| matches!(o, PodOperation::StartContainer(name) if name == container))
     }
 
     /// The shortest grace period with which a container is being stopped.

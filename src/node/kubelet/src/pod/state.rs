@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::pod::crash_backoff::{CrashBackoff, saturating_add};
+use crate::pod::start_record::InterruptedStarts;
 use crate::pod::view::Container;
 use crate::pod::view::Pod;
 use crate::runtime::runtime_status::{PodRuntimeStatus, RestartReason, RuntimeStatusCache};
@@ -226,6 +227,8 @@ pub struct RuntimeState {
     pub released_sandboxes: HashSet<String>,
     /// Containers that the kubelet stops in order to restart them, by id.
     pub restart_reasons: HashMap<String, RestartReason>,
+    /// The starts whose response was lost.
+    pub interrupted_starts: InterruptedStarts,
     /// Termination messages of exited containers, by id.
     pub termination_messages: HashMap<String, String>,
 }

@@ -29,7 +29,7 @@ use crate::pod::state::{PodOperation, PodState, PodWorkerState, SharedPodState, 
 use crate::pod::static_pods::key_of;
 use crate::pod::status::{self, StatusInput};
 use crate::pod::view::Pod;
-use crate::pod::{events, restart_rounds, shutdown_record};
+use crate::pod::{events, restart_rounds, shutdown_record, start_record};
 use crate::resources::allocation::ResizeDiff;
 use crate::runtime::pleg::{self, Relist};
 use crate::runtime::{runtime_status, termination_message};
@@ -321,6 +321,11 @@ impl PodWorkers {
                 for c in &mut observed.containers {
                     c.restart_reason = runtime.restart_reasons.get(&c.id).copied();
                 }
+                start_record::reset_cancelled_containers(
+                    pod,
+                    &runtime.interrupted_starts,
+                    &mut observed,
+                );
                 runtime.observed = observed;
                 true
             }
@@ -367,6 +372,7 @@ impl PodWorkers {
         if !state.lock().is_admission_decided {
             let pod_dir = self.context.volumes.pod_dir(&pod.metadata.uid);
             shutdown_record::restore(&pod_dir, &mut state.lock());
+            state.lock().runtime.interrupted_starts = start_record::read(&pod_dir);
         }
         if !self.observe(&pod, &state).await
             || !self.executor.observe_runtime_features(&pod, &state).await

@@ -1,9 +1,11 @@
 //! The client of the container runtime: CRI v1 over its unix socket.
 
 use std::collections::HashMap;
+use std::error::Error as _;
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::Metrics;
@@ -34,22 +36,32 @@ crate::generated::generated_module! {
 }
 
 pub mod events;
+pub mod held_connection;
 // Exposes the layers of an image as host directories, through read-only containerd snapshots.
 mod image_view;
 mod pull;
 
+use held_connection::HeldConnections;
 use v1::image_service_client::ImageServiceClient;
 use v1::runtime_service_client::RuntimeServiceClient;
 
 /// The timeout of calls that start or stop a sandbox or container.
-const CALL_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 /// A failed call to the container runtime.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RuntimeError {
-    /// The runtime returned an error, or is not reachable.
+    /// The runtime is not reachable, or the connection has ended before the response.
+    #[error("{call}: {message}")]
+    Disconnected {
+        /// The call.
+        call: &'static str,
+        /// The transport's message.
+        message: String,
+    },
+    /// The runtime returned an error.
     #[error("{call}: {message}")]
     Failed {
         /// The call.
@@ -79,7 +91,9 @@ impl RuntimeError {
     /// The runtime's own message, if it has returned one.
     pub fn message(&self) -> &str {
         match self {
-            RuntimeError::Failed { message, .. } => message,
+            RuntimeError::Failed { message, .. } | RuntimeError::Disconnected { message, .. } => {
+                message
+            }
             _ => "",
         }
     }
@@ -99,6 +113,9 @@ impl RuntimeError {
             RuntimeError::Failed { message, code, .. } => {
                 format!("rpc error: code = {code:?} desc = {message}")
             }
+            RuntimeError::Disconnected { message, .. } => {
+                format!("rpc error: code = Unavailable desc = {message}")
+            }
             RuntimeError::Timeout { .. } => {
                 "rpc error: code = DeadlineExceeded desc = context deadline exceeded".to_owned()
             }
@@ -108,6 +125,11 @@ impl RuntimeError {
 
     fn has_code(&self, expected: Code) -> bool {
         matches!(self, RuntimeError::Failed { code, .. } if *code == expected)
+    }
+
+    /// Whether the call got no response, because the runtime has ended or is not reachable.
+    pub fn is_disconnected(&self) -> bool {
+        matches!(self, RuntimeError::Disconnected { .. })
     }
 
     /// Whether the runtime does not have the object.
@@ -137,6 +159,11 @@ impl v1::ImageSpec {
 }
 
 fn call_error(call: &'static str, status: &Status) -> RuntimeError {
+    // A status that the runtime has sent has no source.
+    if status.source().is_some() {
+        let message = status.message().to_owned();
+        return RuntimeError::Disconnected { call, message };
+    }
     RuntimeError::Failed {
         call,
         message: status.message().to_owned(),
@@ -164,6 +191,7 @@ pub struct Runtime {
     content: content::content_client::ContentClient<Channel>,
     events: containerd::events_client::EventsClient<Channel>,
     snapshots: snapshots::snapshots_client::SnapshotsClient<Channel>,
+    held_connections: Arc<HeldConnections>,
     metrics: RuntimeMetrics,
 }
 
@@ -204,6 +232,7 @@ impl Runtime {
             content: content::content_client::ContentClient::new(channel.clone()),
             events: containerd::events_client::EventsClient::new(channel.clone()),
             snapshots: snapshots::snapshots_client::SnapshotsClient::new(channel),
+            held_connections: Arc::new(HeldConnections::new(socket)),
             metrics: RuntimeMetrics::new(&Metrics::default()),
         }
     }
@@ -251,7 +280,7 @@ impl Runtime {
         /// Creates a container.
         runtime create_container(CreateContainerRequest)
             -> CreateContainerResponse as "create_container";
-        /// Starts a container.
+        /// Starts a container. The runtime cancels the start if this process dies.
         runtime start_container(StartContainerRequest)
             -> StartContainerResponse as "start_container";
         /// Removes a container.
@@ -286,6 +315,23 @@ impl Runtime {
         images remove_image(RemoveImageRequest) -> RemoveImageResponse as "remove_image";
         /// The usage of the images' file system.
         images image_fs_info(ImageFsInfoRequest) -> ImageFsInfoResponse as "image_fs_info";
+    }
+
+    /// Starts a container. The start finishes even if this process dies.
+    pub(crate) async fn start_container_on_held_connection(
+        &self,
+        request: v1::StartContainerRequest,
+    ) -> Result<v1::StartContainerResponse, RuntimeError> {
+        let connection = self.held_connections.get();
+        let mut client = RuntimeServiceClient::new(connection.channel.clone());
+        let response = Box::pin(client.start_container(request));
+        self.call(
+            "start_container",
+            "StartContainerRequest",
+            CALL_TIMEOUT,
+            response,
+        )
+        .await
     }
 
     /// Stops a container, and kills it after the timeout in seconds.

@@ -52,6 +52,18 @@ struct Container {
     pending_exit: Option<(i32, u32)>,
 }
 
+impl Container {
+    /// Records a failed start as containerd does, and returns the error of the call.
+    fn fail_start(&mut self, message: &str) -> Status {
+        self.status.set_state(v1::ContainerState::ContainerExited);
+        self.status.exit_code = 128;
+        self.status.reason = "StartError".into();
+        self.status.message = message.into();
+        self.status.finished_at = now();
+        Status::unknown(message)
+    }
+}
+
 #[derive(Default)]
 struct RuntimeState {
     serial: u32,
@@ -70,6 +82,12 @@ struct RuntimeState {
     containers: BTreeMap<String, Container>,
     /// The response to `ListImages`.
     images: Vec<v1::Image>,
+    /// Whether the next `StartContainer` never returns.
+    suspends_next_start: bool,
+    /// The container of that call.
+    suspended_start: Option<String>,
+    /// A container whose start fails because of what an earlier call has left.
+    half_started: Option<String>,
 }
 
 /// The fake runtime. Clones share its state.
@@ -396,12 +414,20 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::StartContainerRequest>,
     ) -> Result<Response<v1::StartContainerResponse>, Status> {
         let id = request.into_inner().container_id;
+        if std::mem::take(&mut self.state.lock().suspends_next_start) {
+            self.state.lock().suspended_start = Some(id);
+            return std::future::pending().await;
+        }
         self.send_change("/tasks/start", &id);
         let mut state = self.state.lock();
         state.check_ready(&or_not_found(state.containers.get(&id))?.sandbox_id)?;
+        let is_half_started = state.half_started.as_ref() == Some(&id);
         let container = or_not_found(state.containers.get_mut(&id))?;
         if container.status.state() != v1::ContainerState::ContainerCreated {
             return Err(Status::unknown("the container was started before"));
+        }
+        if is_half_started {
+            return Err(container.fail_start("the task exists already"));
         }
         container.pending_exit = None;
         container.status.started_at = now();

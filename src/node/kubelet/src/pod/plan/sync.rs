@@ -33,6 +33,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         return plan.push_pod_command_when_due(input, PodCommand::SetUp);
     };
     refresh_volumes(input, plan, refreshed_at);
+    resume_interrupted_starts(input, plan);
     let Some(sandbox) = input.observed().ready_sandbox() else {
         return replace_sandbox(input, plan);
     };
@@ -79,6 +80,15 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         let is_its_start = |command: &PodCommand| matches!(command, PodCommand::StartContainer { name, .. } if *name == c.name);
         awaits_hook |= c.has_post_start_hook()
             && (input.is_starting(&c.name) || plan.commands.iter().any(is_its_start));
+    }
+}
+
+fn resume_interrupted_starts(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
+    for (name, start) in &input.state.runtime.interrupted_starts {
+        if let Some(id) = start.container_id.clone().filter(|_| start.needs_resume) {
+            let name = name.clone();
+            plan.push_unless_in_progress(input, PodCommand::ResumeStart { name, id });
+        }
     }
 }
 

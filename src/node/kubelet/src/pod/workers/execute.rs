@@ -113,6 +113,7 @@ impl PodExecutor {
                 };
                 self.start_container(state, pod, &name, planned).await;
             }
+            PodCommand::ResumeStart { name, id } => self.resume_start(state, pod, &name, &id).await,
             PodCommand::StopContainer {
                 id,
                 name,

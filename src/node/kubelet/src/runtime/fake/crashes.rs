@@ -59,6 +59,37 @@ impl FakeRuntime {
         self.state.lock().advance_pending_exits();
     }
 
+    /// Makes the next `StartContainer` hang, without an effect.
+    pub(crate) fn suspend_next_start(&self) {
+        self.state.lock().suspends_next_start = true;
+    }
+
+    pub(crate) fn has_suspended_start(&self) -> bool {
+        self.state.lock().suspended_start.is_some()
+    }
+
+    /// Leaves the container of the suspended start created. Returns its ID.
+    pub(crate) fn drop_suspended_start(&self) -> String {
+        let id = self.state.lock().suspended_start.take();
+        id.expect("a start is suspended")
+    }
+
+    /// Ends the suspended start as containerd does when the connection closes. Returns the
+    /// container's ID.
+    pub(crate) fn cancel_suspended_start(&self) -> String {
+        let id = self.drop_suspended_start();
+        let mut state = self.state.lock();
+        let container = state.containers.get_mut(&id).expect("it exists");
+        container.fail_start("context canceled");
+        id
+    }
+
+    /// Ends the suspended start as a kill of containerd does: the container cannot be started.
+    pub(crate) fn abandon_suspended_start(&self) {
+        let id = self.drop_suspended_start();
+        self.state.lock().half_started = Some(id);
+    }
+
     /// Ends all processes, as a power cut does.
     pub(crate) fn cut_power(&self) {
         let mut state = self.state.lock();

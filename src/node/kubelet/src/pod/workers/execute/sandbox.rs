@@ -5,10 +5,12 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::start::interrupted::CreateError;
 use super::{PodExecutor, RUNTIME_RETRY_DELAY};
 use super::{TERMINATION_RETRY, log_retry};
 use crate::node::host_file;
 use crate::pod::admission::host_ports;
+use crate::pod::start_record;
 use crate::pod::state::{PodState, RetryDelay};
 use crate::pod::view::Pod;
 use crate::runtime::cri::{RuntimeError, v1 as cri};
@@ -20,6 +22,12 @@ const SANDBOX_RETRY: RetryDelay = RetryDelay {
 };
 /// Linux's limit on the length of a host name.
 const HOSTNAME_BYTES_MAX: usize = 64;
+
+enum SandboxError {
+    /// See [`CreateError::Interrupted`].
+    Interrupted,
+    Failed(String),
+}
 
 impl PodExecutor {
     pub(super) async fn create_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, attempt: u32) {
@@ -39,7 +47,8 @@ impl PodExecutor {
                 let elapsed = started.elapsed().as_secs_f64();
                 context.metrics.sandbox_seconds.observe(elapsed);
             }
-            Err(error) => {
+            Err(SandboxError::Interrupted) => {}
+            Err(SandboxError::Failed(error)) => {
                 context.metrics.started_pods_errors.inc();
                 if pod.has_user_namespace() {
                     context.metrics.started_user_namespaced_pods_errors.inc();
@@ -55,12 +64,12 @@ impl PodExecutor {
         state: &Mutex<PodState>,
         pod: &Pod,
         attempt: u32,
-    ) -> Result<(), String> {
+    ) -> Result<(), SandboxError> {
         let context = &self.context;
         if attempt == 0
             && let Some(conflict) = host_ports::conflict(pod, &context.config)
         {
-            return Err(conflict);
+            return Err(SandboxError::Failed(conflict));
         }
         let resolv_conf = host_file::read(&context.config.settings.resolv_conf);
         let resolver = sandbox_config::node_dns(&context.config, &resolv_conf);
@@ -70,20 +79,26 @@ impl PodExecutor {
         let mut config = sandbox_config::config(pod, attempt, &context.config, &resolv_conf);
         let (name, length) = (&config.hostname, config.hostname.len());
         if length > HOSTNAME_BYTES_MAX {
-            return Err(format!(
+            return Err(SandboxError::Failed(format!(
                 "failed to construct FQDN from pod hostname and cluster domain, FQDN {name} is too long \
                  ({HOSTNAME_BYTES_MAX} characters is the max, {length} characters requested)"
-            ));
+            )));
         }
-        if let Some(range) = self.user_namespace_id_range(state, pod).await? {
+        let range = self.user_namespace_id_range(state, pod).await;
+        if let Some(range) = range.map_err(SandboxError::Failed)? {
             range.apply_to_sandbox(&mut config);
         }
         let request = cri::RunPodSandboxRequest {
             config: Some(config),
-            runtime_handler: runtime_class::handler(&self.runtime_classes, pod)?,
+            runtime_handler: runtime_class::handler(&self.runtime_classes, pod)
+                .map_err(SandboxError::Failed)?,
         };
-        let created = context.runtime.run_pod_sandbox(request).await;
-        created.map(drop).map_err(|e| e.to_go_grpc_message())
+        let call = context.runtime.run_pod_sandbox(request);
+        let created = self.create_with_record(state, pod, start_record::SANDBOX, call);
+        created.await.map(drop).map_err(|e| match e {
+            CreateError::Interrupted => SandboxError::Interrupted,
+            CreateError::Failed(e) => SandboxError::Failed(e.to_go_grpc_message()),
+        })
     }
 
     pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, id: String) {

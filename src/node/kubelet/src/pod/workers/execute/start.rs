@@ -2,6 +2,7 @@
 //! through CRI, and runs its postStart hook.
 
 pub(super) mod images;
+pub(super) mod interrupted;
 mod mount_options;
 
 use std::collections::BTreeMap;
@@ -22,17 +23,19 @@ use crate::pod::config_cache::{ConfigReferences, RECENT_AGE_MAX};
 use crate::pod::crash_backoff::CrashBackoff;
 use crate::pod::events;
 use crate::pod::probe::{ProbeTarget, run_hook};
+use crate::pod::start_record::{self, InterruptedStart};
 use crate::pod::state::{
     OperationFailure, PodSetupState, PodState, RetryDelay, StartFailure, StatusReason,
 };
 use crate::pod::view::{Container, Pod};
 use crate::runtime::container_config::{self, ContainerInputs, file_mount};
-use crate::runtime::cri::v1 as cri;
+use crate::runtime::cri::{RuntimeError, v1 as cri};
 use crate::runtime::env;
 use crate::runtime::labels::RESTART_ROUND_ANNOTATION;
 use crate::runtime::{hosts_file, logs, sandbox_config, termination_message};
 use crate::volumes;
 use images::ContainerImages;
+use interrupted::{CreateError, RESUME_INTERVAL};
 
 const PULL_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
@@ -66,6 +69,8 @@ pub(super) struct ContainerStartError {
     message: String,
     /// The image name, if the start failed because the image is unavailable.
     image: Option<String>,
+    /// Whether the end of the kubelet or the runtime is the cause. Such an error is not reported.
+    is_interruption: bool,
 }
 
 impl ContainerStartError {
@@ -74,7 +79,22 @@ impl ContainerStartError {
             reason,
             message: message.into(),
             image: None,
+            is_interruption: false,
         }
+    }
+
+    fn interruption() -> ContainerStartError {
+        ContainerStartError {
+            is_interruption: true,
+            ..ContainerStartError::new("", "")
+        }
+    }
+
+    fn from_runtime(reason: &'static str, error: &RuntimeError) -> ContainerStartError {
+        if error.is_disconnected() {
+            return ContainerStartError::interruption();
+        }
+        ContainerStartError::new(reason, error.cause())
     }
 
     pub(super) fn with_unavailable_image(self, image: &str) -> ContainerStartError {
@@ -101,7 +121,6 @@ impl PodExecutor {
         name: &str,
         planned: PlannedStart,
     ) {
-        let context = &self.context;
         let Some(container) = pod.container(name) else {
             return;
         };
@@ -126,6 +145,21 @@ impl PodExecutor {
             }
             Err(e) => Err(e),
         };
+        if result.as_ref().is_err_and(|e| e.is_interruption) {
+            // The end of the operation triggers the next attempt.
+            return tokio::time::sleep(RESUME_INTERVAL).await;
+        }
+        self.record_start_result(state, pod, name, result);
+    }
+
+    fn record_start_result(
+        &self,
+        state: &Mutex<PodState>,
+        pod: &Pod,
+        name: &str,
+        result: Result<(), ContainerStartError>,
+    ) {
+        let context = &self.context;
         match result {
             Ok(()) => {
                 context.metrics.started_containers.inc();
@@ -179,7 +213,7 @@ impl PodExecutor {
         let (context, attempt) = (&self.context, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts
         // as a restart after a crash.
-        let (sandbox_attempt, ip, crashed_at) = {
+        let (sandbox_attempt, crashed_at) = {
             let locked_state = state.lock();
             let observed = &locked_state.runtime.observed;
             let predecessor = observed
@@ -187,7 +221,6 @@ impl PodExecutor {
                 .filter(|p| p.is_subject_to_crash_backoff());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
-                observed.ips().first().cloned().unwrap_or_default(),
                 predecessor.and_then(|p| p.finished_at),
             )
         };
@@ -236,13 +269,16 @@ impl PodExecutor {
         let uid = &pod.metadata.uid;
         context.allocations.record_applied_resources(pod, container);
         context.allocations.save(uid, &context.volumes.pod_dir(uid));
-        let created = context.runtime.create_container(request).await;
-        let created =
-            created.map_err(|e| ContainerStartError::new("CreateContainerError", e.cause()))?;
+        let call = context.runtime.create_container(request);
+        let created = self.create_with_record(state, pod, &container.name, call);
+        let created = created.await.map_err(|e| match e {
+            CreateError::Interrupted => ContainerStartError::interruption(),
+            CreateError::Failed(e) => ContainerStartError::new("CreateContainerError", e.cause()),
+        })?;
         let id = created.container_id;
-        let object_ref = || events::container_ref(pod, &container.name);
+        let object_ref = events::container_ref(pod, &container.name);
         let message = format!("Created container: {}", container.name);
-        context.recorder.normal(object_ref(), "Created", message);
+        context.recorder.normal(object_ref, "Created", message);
         // The crash is recorded before the start and the postStart hook, because a failure in
         // either counts as a crash too.
         if let Some(finished_at) = crashed_at {
@@ -256,11 +292,36 @@ impl PodExecutor {
             failures.crash_backoff = Some(next);
             failures.crashed_spec = Some(Box::new(container.clone()));
         }
+        start_record::write(&context.volumes.pod_dir(uid), &container.name, Some(&id));
         let started = self.start_with_mount_options(pod, &id, restricted).await;
-        started.map_err(|e| ContainerStartError::new("RunContainerError", e))?;
-        logs::links::create(&log_dir, &container.name, attempt, &id);
-        let message = format!("Started container {}", container.name);
-        context.recorder.normal(object_ref(), "Started", message);
+        if started.as_ref().is_err_and(|e| e.is_interruption) {
+            let starts = &mut state.lock().runtime.interrupted_starts;
+            starts.insert(container.name.clone(), InterruptedStart::new(Some(id)));
+            return started;
+        }
+        self.forget_start(state, pod, &container.name);
+        started?;
+        self.announce_start(pod, &container.name, &log_dir, attempt, &id);
+        self.run_post_start_hook(state, pod, container, &id).await
+    }
+
+    /// Links the log of a started container, and records the event.
+    fn announce_start(&self, pod: &Pod, name: &str, log_dir: &Path, attempt: u32, id: &str) {
+        logs::links::create(log_dir, name, attempt, id);
+        let message = format!("Started container {name}");
+        let recorder = &self.context.recorder;
+        recorder.normal(events::container_ref(pod, name), "Started", message);
+    }
+
+    /// Runs the postStart hook, if there is one, and stops the container if it fails.
+    async fn run_post_start_hook(
+        &self,
+        state: &Mutex<PodState>,
+        pod: &Pod,
+        container: &Container,
+        id: &str,
+    ) -> Result<(), ContainerStartError> {
+        let context = &self.context;
         let Some(hook) = container
             .lifecycle
             .as_ref()
@@ -268,32 +329,28 @@ impl PodExecutor {
         else {
             return Ok(());
         };
+        let ip = state.lock().runtime.observed.ips().first().cloned();
         let target = ProbeTarget {
             runtime: &context.runtime,
             container,
-            id: &id,
-            ip: &ip,
+            id,
+            ip: &ip.unwrap_or_default(),
         };
         let result = tokio::select! {
             result = run_hook(&target, hook, POST_START_HOOK_TIMEOUT) => result,
-            () = super::hooks::wait_for_termination(state, &id) => Ok(()),
+            () = super::hooks::wait_for_termination(state, id) => Ok(()),
         };
         let Err(e) = result else {
             return Ok(());
         };
         let (reason, message) = ("FailedPostStartHook", format!("PostStartHook failed: {e}"));
-        context
-            .recorder
-            .warning(object_ref(), reason, message.clone());
-        self.stop_container(
-            state,
-            pod,
-            &container.name,
-            &id,
-            pod.grace_seconds(),
+        context.recorder.warning(
+            events::container_ref(pod, &container.name),
             reason,
-        )
-        .await;
+            message.clone(),
+        );
+        self.stop_container(state, pod, &container.name, id, pod.grace_seconds(), reason)
+            .await;
         Err(ContainerStartError::new("PostStartHookError", message))
     }
 

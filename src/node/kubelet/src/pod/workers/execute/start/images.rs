@@ -115,6 +115,9 @@ impl PodExecutor {
         let mut found = None;
         if policy != PullPolicy::Always {
             found = context.runtime.image(image).await.map_err(|e| {
+                if e.is_disconnected() {
+                    return ContainerStartError::interruption();
+                }
                 let message = format!("Failed to inspect image \"\": {}", e.to_go_grpc_message());
                 failed("InspectFailed", "ImageInspectError", message)
             })?;
@@ -162,6 +165,9 @@ impl PodExecutor {
         self.pull(pod, object_ref, named, &parsed.full_name(), credentials)
             .await
             .map_err(|e| {
+                if e.is_disconnected {
+                    return ContainerStartError::interruption();
+                }
                 if !missing_secrets.is_empty() {
                     let message = format!(
                         "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
@@ -377,6 +383,8 @@ struct PullError {
     grpc_errors: String,
     /// The runtime's own message for the last attempt.
     runtime_message: String,
+    /// Whether the last attempt got no response from the runtime.
+    is_disconnected: bool,
 }
 
 impl PullError {
@@ -391,6 +399,7 @@ impl PullError {
                 [one] => one.clone(),
                 all => format!("[{}]", all.join(", ")),
             },
+            is_disconnected: errors.last().is_some_and(RuntimeError::is_disconnected),
             runtime_message: errors.last().map_or_default(|e| e.message().to_owned()),
         }
     }
@@ -398,6 +407,7 @@ impl PullError {
     fn from_text(text: &str) -> PullError {
         PullError {
             grpc_errors: text.to_owned(),
+            is_disconnected: false,
             runtime_message: String::new(),
         }
     }

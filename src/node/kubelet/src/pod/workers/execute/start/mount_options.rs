@@ -11,11 +11,13 @@ use kontiki_base::error_chain;
 use kontiki_host::cgroups::Cgroups;
 use kontiki_host::mounts::{ContainerMount, MountError};
 
+use super::ContainerStartError;
 use crate::blocking;
 use crate::pod::view::{Pod, resources};
 use crate::pod::workers::execute::PodExecutor;
-use crate::runtime::cri::v1 as cri;
+use crate::runtime::cri::{RuntimeError, v1 as cri};
 
+const REASON: &str = "RunContainerError";
 /// Much shorter than the time between `runc create` and `runc start`.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -34,21 +36,24 @@ fn apply(
 }
 
 impl PodExecutor {
-    /// Starts a created container. The error is the message for its status.
+    /// Starts a created container.
     pub(super) async fn start_with_mount_options(
         &self,
         pod: &Pod,
         id: &str,
         mounts: Vec<ContainerMount>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ContainerStartError> {
         let context = &self.context;
         let request = cri::StartContainerRequest {
             container_id: id.to_owned(),
         };
-        let start = context.runtime.start_container(request);
+        let run_error = |e: RuntimeError| ContainerStartError::from_runtime(REASON, &e);
         if mounts.is_empty() {
-            return start.await.map(drop).map_err(|e| e.cause());
+            let start = context.runtime.start_container_on_held_connection(request);
+            return start.await.map(drop).map_err(run_error);
         }
+        // This start must not outlive the kubelet: the container would run without the options.
+        let start = context.runtime.start_container(request);
         let group = resources::pod_cgroup(context.config.settings.cgroup_prefix(), pod);
         let (group, cgroups) = (format!("{group}/{id}"), context.cgroups.clone());
         let is_started = Arc::new(AtomicBool::new(false));
@@ -70,7 +75,7 @@ impl PodExecutor {
             started
         };
         let (restricted, started) = tokio::join!(restrict, start);
-        started.map_err(|e| e.cause())?;
+        started.map_err(run_error)?;
         match restricted {
             Ok(true) => {}
             // A sandbox such as gVisor has mounts of its own.
@@ -80,7 +85,7 @@ impl PodExecutor {
             }
             Err(e) => {
                 let _exited = context.runtime.stop_container(id.to_owned(), 0).await;
-                return Err(error_chain(&e));
+                return Err(ContainerStartError::new(REASON, error_chain(&e)));
             }
         }
         Ok(())
