@@ -25,6 +25,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The parts of `make bench`, by their names for `--only`.
 const PARTS: &[&str] = &[
     "summary",
+    "density",
     "server",
     "instructions",
     "definitions",
@@ -100,8 +101,8 @@ fn usage() -> String {
         "Usage: bench [OPTIONS]
 
   --kontiki FILE    the program to measure [default: kontiki]
-  --baseline FILE   an earlier build, for the parts summary, server, instructions, definitions, master, nodes and memory
-  --reference FILE  a kube-apiserver to measure beside it; the parts summary, master and memory need the other programs of Kubernetes in its directory
+  --baseline FILE   an earlier build, for the parts summary, density, server, instructions, definitions, master, nodes and memory
+  --reference FILE  a kube-apiserver to measure beside it; the parts summary, density, master and memory need the other programs of Kubernetes in its directory
   --only PARTS      the parts to measure [default: {parts}]
   --ha              the same as --only {ha_parts}
   --steps STEPS     the steps of the part scale [default: {steps}]
@@ -164,10 +165,11 @@ fn check_programs(options: &Options) -> Result<()> {
     if let Some(apiserver) = &options.upstream_apiserver {
         let has = |part| options.parts.iter().any(|p| p == part);
         let mut beside = Vec::new();
-        if has("summary") || has("master") || has("memory") {
+        let has_worker = has("summary") || has("density");
+        if has_worker || has("master") || has("memory") {
             beside.extend(["kube-controller-manager", "kube-scheduler"]);
         }
-        if has("summary") {
+        if has_worker {
             beside.extend(["kubelet", "kube-proxy"]);
         }
         programs.push(apiserver.clone());
@@ -203,6 +205,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "memory" => scale::memory::run(programs, print),
         "changes" => scale::changes::run(&o.kontiki, &o.kinds, print),
         "summary" => scale::summary::run(programs, o.measurement_duration, print),
+        "density" => scale::workers::run(programs, o.measurement_duration, print),
         "gateway" => run_example("gateway_bench"),
         "lifecycle" => lifecycle::run(&o.kontiki, print),
         "dashboard" => browser::run(&browser::start_lab(&o.kontiki, 1)?, "figures.mjs"),

@@ -7,10 +7,12 @@
 
 pub mod changes;
 mod cluster;
+mod figures;
 pub mod memory;
 mod outages;
 pub mod summary;
 mod upstream_worker;
+pub mod workers;
 mod write_probe;
 
 use std::path::Path;

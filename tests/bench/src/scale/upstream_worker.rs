@@ -1,5 +1,5 @@
-//! [`UpstreamWorker`]: upstream's kubelet and kube-proxy, over the containerd and the CNI plugins
-//! that Kontiki runs, with the same configuration of both.
+//! [`UpstreamWorker`]: upstream's kubelet and kube-proxy, over the same containerd as Kontiki,
+//! with its own shim, runc and the standard CNI plugins.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -26,6 +26,8 @@ for name in kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/ke
   vm/overcommit_memory vm/panic_on_oom; do
   copy=$(mktemp -p /run) && cat /proc/sys/$name > $copy && mount --bind $copy /proc/sys/$name
 done
+# crun refuses a host with both versions of cgroups.
+[ -z "$CRUN" ] || [ ! -e /sys/fs/cgroup/unified ] || umount /sys/fs/cgroup/unified
 mount --make-rshared /
 # With cgroups of version 1, the kubelet needs its root in every hierarchy.
 [ -e /sys/fs/cgroup/cgroup.procs ] || for dir in /sys/fs/cgroup/*/; do mkdir -p "$dir$CGROUP"; done
@@ -46,7 +48,12 @@ pub(super) struct UpstreamWorker {
 impl UpstreamWorker {
     /// Starts the programs from the directory of `apiserver` in the network namespace of the
     /// calling thread, and imports an image.
-    pub(super) fn start(apiserver: &Path, kubeconfig: &Path, image: &Path) -> Result<Self> {
+    pub(super) fn start(
+        apiserver: &Path,
+        kubeconfig: &Path,
+        image: &Path,
+        crun: Option<&Path>,
+    ) -> Result<Self> {
         let mut worker = UpstreamWorker {
             process: None,
             cgroup_root: format!("/kontiki-reference-{}", std::process::id()),
@@ -57,12 +64,17 @@ impl UpstreamWorker {
         let dir = worker.dir.path();
         let mut runtime = ContainerdConfig::new(dir, &dir.join("run"));
         runtime.socket = dir.join("containerd.sock");
+        let handler = crun.map(|binary| ("crun".to_owned(), binary.to_owned()));
+        runtime.default_handler = handler.as_ref().map(|(name, _)| name.clone());
+        runtime.handlers.extend(handler);
         let restrictions = HostRestrictions::detect(&runtime.root_dir);
         fs::write(
             &runtime.config_file,
             containerd_toml(&runtime, restrictions),
         )?;
         let network = CniConfig {
+            plugins: cni::Plugins::Standard,
+            service_cidrs: Vec::new(),
             bridge: "cni0".into(),
             pod_cidr: DualStack::new("10.224.0.0/24".parse()?, None),
             mtu_bytes: 1450,
@@ -89,6 +101,7 @@ impl UpstreamWorker {
             .args(["--mount", "--pid", "--kill-child", "--mount-proc"])
             .args(["sh", "-ec", SCRIPT])
             .env("DIR", dir)
+            .env("CRUN", crun.unwrap_or(Path::new("")))
             .env("CGROUP", &worker.cgroup_root)
             .env("BIN", apiserver.with_file_name(""))
             .env("KUBECONFIG", kubeconfig)
