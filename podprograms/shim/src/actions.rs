@@ -1,10 +1,12 @@
 //! What containerd runs the program for.
 
+use std::env;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::UnixListener;
-use std::path::Path;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use containerd_shim_protos::api::DeleteResponse;
@@ -12,17 +14,33 @@ use containerd_shim_protos::protobuf::Message;
 use containerd_shim_protos::protobuf::well_known_types::any::Any;
 use containerd_shim_protos::types::introspection::RuntimeInfo;
 
-use crate::bundle::Bundle;
+use crate::bundle::{Bundle, Spec};
 use crate::cgroup::Cgroup;
-use crate::error::{Context, Result, log_failure};
+use crate::error::{Context, Error, Result, log_failure};
 use crate::reaper::{Exit, Reaper};
 use crate::runtime::{self, Runtime};
 use crate::{rootfs, sandbox, service, sockets};
 
+const STOCK_NAME: &str = "containerd-shim-runc-v2";
 const FEATURES_TYPE: &str = "types.containerd.io/opencontainers/runtime-spec/1/features/Features";
 
 fn current_bundle() -> Result<Bundle> {
-    Ok(Bundle(std::env::current_dir().to("find the bundle")?))
+    Ok(Bundle(env::current_dir().to("find the bundle")?))
+}
+
+/// The agent also installs this program under the name of containerd's shim. A container that is
+/// not of a pod, such as one of `ctr run`, gets the real one, which has all features.
+fn leave_to_stock_shim(spec: &Spec) -> Result<()> {
+    let own = PathBuf::from(env::args_os().next().unwrap_or_default());
+    if !spec.annotations.container_type.is_empty() || !own.ends_with(STOCK_NAME) {
+        return Ok(());
+    }
+    let path = env::var_os("PATH").unwrap_or_default();
+    let mut files = env::split_paths(&path).map(|dir| dir.join(STOCK_NAME));
+    let stock = files.find(|file| *file != own && file.exists());
+    let stock = stock.ok_or_else(|| Error::NotFound(STOCK_NAME.into()))?;
+    let error = Command::new(stock).args(env::args_os().skip(1)).exec();
+    Err(error).to("run containerd's shim")
 }
 
 fn answer(bytes: &[u8]) -> Result<()> {
@@ -45,9 +63,13 @@ fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
 /// version 2 of the task API, which every containerd from 1.6 on speaks.
 pub(crate) fn start(namespace: &str) -> Result<()> {
     let bundle = current_bundle()?;
+    let spec = bundle.spec()?;
+    leave_to_stock_shim(&spec)?;
     // That of a pod from an earlier release is containerd's own.
-    let sandbox = bundle.spec()?.annotations.sandbox_id;
-    let running = sandbox.and_then(|id| bundle.sibling(&id).socket());
+    let running = { spec }
+        .annotations
+        .sandbox_id
+        .and_then(|id| bundle.sibling(&id).socket());
     if let Some(socket) = running.filter(|socket| sockets::is_served(socket)) {
         return answer(bundle.set_socket(&socket)?.as_bytes());
     }
@@ -102,11 +124,12 @@ fn die_before_containerd() -> io::Result<()> {
 /// root. Something is left only if the shim was killed.
 pub(crate) fn delete(namespace: &str, id: &str) -> Result<()> {
     let bundle = current_bundle()?;
+    let spec = bundle.spec()?;
+    leave_to_stock_shim(&spec)?;
     rootfs::unmount_layers(&bundle);
     let exit = bundle.exit().unwrap_or_else(Exit::killed);
     if let Some(binary) = bundle.runtime() {
         log_failure(block_on(async {
-            let spec = bundle.spec()?;
             if sandbox::is_plain(&spec, &binary) {
                 return Cgroup::of(&spec)?.remove();
             }

@@ -9,11 +9,13 @@ use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use crate::error::{Context, Result};
 use crate::reaper::Exit;
 
 const SCHEME: &str = "unix://";
+const SPEC: &str = "config.json";
 const ADDRESS: &str = "address";
 const RUNTIME: &str = "runtime";
 const EXIT: &str = "kontiki-exit.json";
@@ -115,8 +117,20 @@ impl Bundle {
     }
 
     pub(crate) fn spec(&self) -> Result<Spec> {
-        let text = fs::read(self.file("config.json")).to("read the specification")?;
+        let text = fs::read(self.file(SPEC)).to("read the specification")?;
         serde_json::from_slice(&text).to("parse the specification")
+    }
+
+    /// Makes a relative path of the cgroup absolute, as each runtime has another base for it.
+    pub(crate) fn anchor_cgroup(&self, spec: &Spec) -> Result<()> {
+        let path = &spec.linux.cgroups_path;
+        if path.starts_with('/') {
+            return Ok(());
+        }
+        let text = self.read(SPEC).unwrap_or_default();
+        let mut all: Value = serde_json::from_str(&text).to("parse the specification")?;
+        all["linux"]["cgroupsPath"] = format!("/{path}").into();
+        self.write(SPEC, all.to_string().as_bytes()).map(drop)
     }
 
     pub(crate) fn socket(&self) -> Option<PathBuf> {

@@ -59,10 +59,10 @@ fn processes_in(dir: &Path, found: &mut Vec<u32>) {
 
 impl Cgroup {
     pub(crate) fn of(spec: &Spec) -> Result<Cgroup> {
-        let path = spec.linux.cgroups_path.strip_prefix('/');
-        let path = path.filter(|path| !path.is_empty());
-        let path = path.ok_or(Error::Unsupported("a cgroup without an absolute path"))?;
-        Ok(Cgroup::new(Path::new(ROOT), path))
+        match spec.linux.cgroups_path.trim_start_matches('/') {
+            "" => Err(Error::Unsupported("a container without a cgroup")),
+            path => Ok(Cgroup::new(Path::new(ROOT), path)),
+        }
     }
 
     pub(crate) fn new(root: &Path, path: &str) -> Cgroup {

@@ -171,6 +171,7 @@ impl Container {
             (self.bundle).write(bundle::PID, child.pid.to_string().as_bytes())?;
             return Ok(child);
         };
+        self.bundle.anchor_cgroup(&spec)?;
         drop(spec);
         rootfs::mount_all(&request.rootfs, &self.bundle).await?;
         let (prepared, ends) = self.init.fifos.prepare(self.owner()).await?;

@@ -17,8 +17,9 @@ const CRUN: &str = "crun";
 const RUNC_TYPE: &str = "io.containerd.runc.v2";
 /// An older crun refuses the version of the OCI specification that containerd 2 writes.
 const CRUN_VERSION_MIN: [u32; 3] = [1, 14, 3];
-/// The oldest crun that Kontiki was tested with. It becomes the default without being asked for.
-const CRUN_DEFAULT_VERSION_MIN: [u32; 2] = [1, 8];
+/// The oldest crun that Kontiki was tested with, under containerd 1 and 2. It becomes the default
+/// without being asked for, and version 2 has pods in user namespaces.
+const CRUN_DEFAULT_VERSIONS_MIN: [[u32; 2]; 2] = [[1, 8], [1, 21]];
 const VERSION_TIMEOUT: Duration = Duration::from_secs(5);
 const SHIM_PREFIX: &str = "containerd-shim-";
 
@@ -107,14 +108,11 @@ pub(crate) async fn choose_default(handlers: &Handlers, containerd: &Path) -> &'
     let Some(binary) = handlers.get(CRUN) else {
         return RUNC;
     };
-    let text = print_version(binary).await.unwrap_or_default();
+    let (text, containerd) = tokio::join!(print_version(binary), print_version(containerd));
+    let (text, containerd) = (text.unwrap_or_default(), containerd.unwrap_or_default());
+    let needed = CRUN_DEFAULT_VERSIONS_MIN[usize::from(version_in(&containerd) >= vec![2])];
     // Without libseccomp it would ignore the profiles of pods.
-    let is_complete = text.contains("+SECCOMP");
-    let only = Handlers::from([(CRUN.to_owned(), binary.clone())]);
-    match is_complete
-        && version_in(&text) >= CRUN_DEFAULT_VERSION_MIN.to_vec()
-        && find_problem(&only, containerd).await.is_none()
-    {
+    match text.contains("+SECCOMP") && version_in(&text) >= needed.to_vec() {
         true => CRUN,
         false => RUNC,
     }
@@ -245,6 +243,7 @@ mod tests {
                 RUNC,
             ),
             (crun("1.21 +SECCOMP"), CONTAINERD_2, "", CRUN),
+            (crun("1.20 +SECCOMP"), CONTAINERD_2, "", RUNC),
             (crun("1.21"), CONTAINERD_2, "", RUNC),
             (crun("1.8.1 +SECCOMP"), CONTAINERD_1, "", CRUN),
             (crun("0.17 +SECCOMP"), CONTAINERD_1, "", RUNC),

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::config::{ContainerdConfig, HostRestrictions, containerd_toml};
 use crate::error::{Error, SOCKET_TIMEOUT};
-use crate::handlers;
+use crate::{handlers, shim};
 
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -33,6 +33,7 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 const LOG_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// By how many percent containerd's heap grows between collections. The shim does not pass it on.
 const GOGC: &str = "40";
+const HYBRID_CGROUPS: &str = "/sys/fs/cgroup/unified";
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A supervised containerd whose socket accepts connections.
@@ -59,7 +60,10 @@ impl Containerd {
             return Ok(Containerd { config });
         }
         check_binaries(&config)?;
-        if config.default_handler.is_none() {
+        // With containerd's shim, crun may refuse a host that has both versions of cgroups.
+        let can_run_crun =
+            shim::find(&config.shim_dir()).is_some() || !Path::new(HYBRID_CGROUPS).exists();
+        if config.default_handler.is_none() && can_run_crun {
             let name = handlers::choose_default(&config.handlers, &config.binary).await;
             config.default_handler = Some(name.to_owned());
         }
@@ -218,7 +222,10 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
     let child = Command::new(&config.binary)
         .arg("--config")
         .arg(&config.config_file)
-        .env("PATH", config.search_path())
+        .env(
+            "PATH",
+            shim::prepend_to(config.search_path(), &config.shim_dir()),
+        )
         .env("GOGC", std::env::var_os("GOGC").unwrap_or(GOGC.into()))
         // runc would wait for each container to report its readiness to systemd.
         .env_remove("NOTIFY_SOCKET")
