@@ -115,9 +115,10 @@ fn a_udp_flow_follows_its_host_port() {
     let (a, _) = node.add("a", &fields);
     expect_at(&bind(&a, "[::]:80"));
     let (b, _) = node.add("b", &fields);
-    expect_at(&bind(&b, "[::]:80"));
+    let in_b = bind(&b, "[::]:80");
+    expect_at(&in_b);
     node.call("DEL", &a, &fields).expect("DEL");
-    expect_at(&bind(&b, "[::]:80"));
+    expect_at(&in_b);
     node.call("DEL", &b, &fields).expect("DEL");
     expect_at(&on_node);
 }

@@ -6,6 +6,7 @@ use std::net::{IpAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use rustix::thread::move_into_link_name_space;
@@ -20,6 +21,8 @@ const STANDARD_DIR: &str = "/usr/lib/cni";
 pub(crate) struct Namespace {
     file: File,
     pub(crate) id: String,
+    /// It is bound once: the child of a concurrent test could still hold a closed one.
+    listener: OnceLock<TcpListener>,
 }
 
 impl Namespace {
@@ -37,6 +40,7 @@ impl Namespace {
         Namespace {
             file,
             id: id.to_owned(),
+            listener: OnceLock::new(),
         }
     }
 
@@ -64,7 +68,8 @@ impl Namespace {
 
     /// The address that port 80 of `server` sees when this namespace connects to `to`.
     pub(crate) fn source_seen_by(&self, server: &Namespace, to: &str) -> Option<String> {
-        let listener = server.run(|| TcpListener::bind("[::]:80").expect("a free port"));
+        let bind = || server.run(|| TcpListener::bind("[::]:80").expect("a free port"));
+        let listener = server.listener.get_or_init(bind);
         let address = to.parse().expect("an address");
         let _client = self
             .run(|| TcpStream::connect_timeout(&address, TIMEOUT))
