@@ -83,6 +83,7 @@ impl UpstreamServer {
                 Layers::default().get(NetworkSettings::service_cidr)
             ))
             .arg("--allow-privileged")
+            .arg("--kubelet-preferred-address-types=InternalIP")
             .arg("--authorization-mode=Node,RBAC")
             .arg("--enable-admission-plugins=NodeRestriction")
             .stdin(Stdio::null())

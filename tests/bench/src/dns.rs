@@ -1,5 +1,7 @@
 //! Benchmark of a node's DNS server on one core: queries per second and latencies, over loopback.
 
+mod coredns;
+
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -13,7 +15,7 @@ use super::child::{Child, ChildRequest};
 use super::dns_server::{self, DnsServerRequest, SERVICES};
 use kontiki_tests::dns::a_record_query;
 use kontiki_tests::host::TestHost;
-use kontiki_tests::process;
+use kontiki_tests::{process, wait};
 
 /// Queries in flight when the server is saturated.
 const QUERIES_IN_FLIGHT: usize = 32;
@@ -23,6 +25,11 @@ const RATE: u32 = 50_000;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Warm-up before the measurement, in which the answers of other resolvers are cached.
 const WARM_UP: Duration = Duration::from_millis(500);
+const START_DEADLINE: Duration = Duration::from_secs(20);
+const DOMAINS: [(&str, &str); 2] = [
+    ("names of the cluster", "default.svc.cluster.local"),
+    ("other names, cached", "example.test"),
+];
 const HEADER_BYTES: usize = 12;
 
 /// Runs the measurements and prints them line by line.
@@ -42,16 +49,41 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
     print(&format!(
         "DNS of a node on one core, {SERVICES} Services (goal 50,000/s, p99 1 ms):"
     ));
-    for (what, domain) in [
-        ("names of the cluster", "default.svc.cluster.local"),
-        ("other names, cached", "example.test"),
-    ] {
-        let questions = (0..SERVICES).map(|i| a_record_query(&format!("svc-{i}.{domain}")));
-        let mut load = DnsClient::new(server, questions.collect())?;
+    measure(server, child.pid(), span, print)?;
+    drop(child);
+    match coredns::start(upstream.address)? {
+        Some(coredns) => {
+            print("CoreDNS on one core, with these names in a file and its usual cache:");
+            let ready = || {
+                DnsClient::new(coredns::ADDRESS, questions(DOMAINS[0].1))?
+                    .measure_throughput(WARM_UP)
+            };
+            wait::until("CoreDNS answers", START_DEADLINE, ready)?;
+            measure(coredns::ADDRESS, coredns.pid(), span, print)?;
+        }
+        None => print("LEFT OUT: CoreDNS, as coredns is not in the PATH"),
+    }
+    drop(upstream);
+    drop(host);
+    Ok(())
+}
+
+fn questions(domain: &str) -> Vec<Vec<u8>> {
+    Vec::from_iter((0..SERVICES).map(|i| a_record_query(&format!("svc-{i}.{domain}"))))
+}
+
+fn measure(
+    server: SocketAddr,
+    pid: u32,
+    span: Duration,
+    print: &mut dyn FnMut(&str),
+) -> Result<()> {
+    for (what, domain) in DOMAINS {
+        let mut load = DnsClient::new(server, questions(domain))?;
         load.measure_throughput(WARM_UP)?;
-        let cpu = process::cpu_time(child.pid())?;
+        let cpu = process::cpu_time(pid)?;
         let rate = load.measure_throughput(span)?;
-        let used = process::cpu_time(child.pid())? - cpu;
+        let used = process::cpu_time(pid)? - cpu;
         let (mut took, lost) = load.measure_latencies(RATE, span)?;
         took.sort_unstable();
         let permille_ms =
@@ -65,9 +97,6 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
             permille_ms(999),
         ));
     }
-    drop(child);
-    drop(upstream);
-    drop(host);
     Ok(())
 }
 

@@ -1,9 +1,9 @@
-//! Benchmarks the gateway's proxy against nginx: HTTPS with keep-alive, responses of 1 KB, one core
-//! for each proxy.
+//! Benchmarks the gateway's proxy against nginx and Traefik: HTTPS with keep-alive, responses of
+//! 1 KB, one core for each proxy.
 //!
 //! The clients and the backend use the other cores. The metric is the proxy's CPU time per request,
-//! because on a machine with few cores the clients limit the request rate. nginx is skipped if it
-//! is not installed.
+//! because on a machine with few cores the clients limit the request rate. A peer that is not
+//! installed is left out.
 
 #![allow(clippy::print_stdout, reason = "it prints its results")]
 
@@ -48,6 +48,8 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 21;
 const ROUND_DURATION: Duration = Duration::from_millis(500);
 const LATENCY_DURATION: Duration = Duration::from_secs(2);
+/// It listens before it has read its routes.
+const TRAEFIK_START_TIME: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn main() -> Result<(), Error> {
@@ -111,24 +113,33 @@ async fn measure() -> Result<(), Error> {
     );
     let pid = std::fs::read_to_string(dir.join("gateway.pid"))?;
     let pid = pid.split(' ').next().unwrap_or_default().parse()?;
-    let own = ("gateway", gateway_port, &[pid][..]);
-    if let Some(mut nginx) = start_nginx(&dir, nginx_port, backend, &certificate)? {
-        let workers = workers_of(nginx.id(), nginx_port).await?;
-        let measured = report(&tls, &[own, ("nginx", nginx_port, &workers)]).await;
-        nginx.kill()?;
-        nginx.wait()?;
-        for worker in workers {
-            // nginx workers exit with their master process, unless it was killed with SIGKILL.
-            let _ = Command::new("kill")
-                .arg(worker.to_string())
-                .stderr(Stdio::null())
-                .status();
+    let mut proxies = vec![("gateway", gateway_port, vec![pid])];
+    std::fs::write(dir.join("tls.crt"), &certificate.chain_pem)?;
+    std::fs::write(dir.join("tls.key"), &certificate.key_pem)?;
+    let traefik_port = reserve_tcp_port()?.port();
+    let mut nginx = start_nginx(&dir, nginx_port, backend)?;
+    let mut traefik = start_traefik(&dir, traefik_port, backend)?;
+    let measured = async {
+        if let Some(nginx) = &nginx {
+            proxies.push((
+                "nginx",
+                nginx_port,
+                workers_of(nginx.id(), nginx_port).await?,
+            ));
         }
-        measured?;
-    } else {
-        report(&tls, &[own]).await?;
-        println!("nginx is not installed");
+        if let Some(traefik) = &traefik {
+            tokio::time::sleep(TRAEFIK_START_TIME).await;
+            proxies.push(("traefik", traefik_port, vec![traefik.id()]));
+        }
+        report(&tls, &proxies).await
+    };
+    let measured = measured.await;
+    for peer in nginx.iter_mut().chain(&mut traefik) {
+        // After SIGKILL the workers of nginx would stay.
+        Command::new("kill").arg(peer.id().to_string()).status()?;
+        peer.wait()?;
     }
+    measured?;
     report_added_latency(&tls, gateway_port, backend).await?;
     for kind in [
         route_changes::RouteObjectKind::Ingress,
@@ -205,22 +216,37 @@ async fn start_backend() -> std::io::Result<SocketAddr> {
     Ok(address)
 }
 
-fn start_nginx(
-    dir: &Path,
-    port: u16,
-    backend: SocketAddr,
-    certificate: &TlsCertificate,
-) -> Result<Option<Child>, Error> {
-    if Command::new("nginx")
-        .arg("-v")
-        .stderr(Stdio::null())
-        .status()
-        .is_err()
-    {
+fn is_installed(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_found = std::env::split_paths(&path).any(|dir| dir.join(program).exists());
+    if !is_found {
+        println!("LEFT OUT: {program}, which is not in the PATH");
+    }
+    is_found
+}
+
+fn start_traefik(dir: &Path, port: u16, backend: SocketAddr) -> Result<Option<Child>, Error> {
+    if !is_installed("traefik") {
         return Ok(None);
     }
-    std::fs::write(dir.join("tls.crt"), &certificate.chain_pem)?;
-    std::fs::write(dir.join("tls.key"), &certificate.key_pem)?;
+    let routes = format!(
+        "http:
+  routers: {{web: {{rule: 'Host(`{HOSTNAME}`)', service: web, tls: {{}}}}}}
+  services: {{web: {{loadBalancer: {{servers: [{{url: 'http://{backend}'}}]}}}}}}
+tls: {{certificates: [{{certFile: tls.crt, keyFile: tls.key}}]}}"
+    );
+    std::fs::write(dir.join("routes.yaml"), routes)?;
+    let mut command = Command::new("taskset");
+    command.args(["-c", "0", "traefik", "--global.checknewversion=false"]);
+    command.arg(format!("--entrypoints.web.address=127.0.0.1:{port}"));
+    command.arg("--providers.file.filename=routes.yaml");
+    Ok(Some(command.current_dir(dir).spawn()?))
+}
+
+fn start_nginx(dir: &Path, port: u16, backend: SocketAddr) -> Result<Option<Child>, Error> {
+    if !is_installed("nginx") {
+        return Ok(None);
+    }
     // The configuration follows what ingress-nginx generates.
     let config = format!(
         "daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log stderr crit;
@@ -269,14 +295,14 @@ async fn workers_of(master: u32, port: u16) -> Result<Vec<u32>, Error> {
 
 /// Measures proxies, given by name, port and processes. They take turns, because the speed of a
 /// machine varies by more than they differ.
-async fn report(tls: &TlsConnector, proxies: &[(&str, u16, &[u32])]) -> Result<(), Error> {
+async fn report(tls: &TlsConnector, proxies: &[(&str, u16, Vec<u32>)]) -> Result<(), Error> {
     for (_, port, _) in proxies {
         generate_load(tls, *port, WARM_UP).await?;
     }
     let mut results = vec![(Vec::new(), Vec::new()); proxies.len()];
     for round in 0..ROUNDS {
         for i in (0..proxies.len()).map(|i| (i + round) % proxies.len()) {
-            let (_, port, processes) = proxies[i];
+            let (_, port, ref processes) = proxies[i];
             let before = cpu_seconds(processes);
             let latencies = generate_load(tls, port, ROUND_DURATION).await?;
             results[i]
@@ -296,10 +322,11 @@ async fn report(tls: &TlsConnector, proxies: &[(&str, u16, &[u32])]) -> Result<(
         let [_, rate, _] = quartiles(rates.clone());
         println!("{name:<9} {rate:>20.0} {p50:>8} {p99:>8}");
     }
-    if let [(own, _), (other, _)] = &results[..] {
+    for ((name, ..), (other, _)) in proxies.iter().zip(&results).skip(1) {
+        let own = &results[0].0;
         let [low, median, high] = quartiles(own.iter().zip(other).map(|(a, b)| a / b).collect());
         println!(
-            "ratio in {ROUNDS} rounds: median {median:.2}, quartiles {low:.2} and {high:.2} (goal 1)"
+            "ratio to {name} in {ROUNDS} rounds: median {median:.2}, quartiles {low:.2} and {high:.2} (goal 1)"
         );
     }
     Ok(())

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_base::DualStack;
+use kontiki_config::{Layers, NetworkSettings};
 use kontiki_containerd::config::{HostRestrictions, containerd_toml};
 use kontiki_containerd::{ContainerdConfig, images};
 use kontiki_host::cgroups::{CgroupLimits, Cgroups, KernelCgroups};
@@ -31,6 +32,9 @@ done
 mount --make-rshared /
 # With cgroups of version 1, the kubelet needs its root in every hierarchy.
 [ -e /sys/fs/cgroup/cgroup.procs ] || for dir in /sys/fs/cgroup/*/; do mkdir -p "$dir$CGROUP"; done
+# The namespace has no default route for packets to Services.
+ip route replace "$SERVICES" dev uplink
+rm -f "$DIR/containerd.sock"
 containerd --config "$DIR/containerd.toml" &
 "$BIN/kube-proxy" --config "$DIR/kube-proxy.json" --hostname-override worker &
 until [ -S "$DIR/containerd.sock" ]; do sleep 0.1; done
@@ -40,6 +44,7 @@ until [ -S "$DIR/containerd.sock" ]; do sleep 0.1; done
 
 /// The running processes. Dropping it ends them and the pods.
 pub(super) struct UpstreamWorker {
+    command: Command,
     process: Option<KillOnDrop>,
     cgroup_root: String,
     dir: tempfile::TempDir,
@@ -55,13 +60,14 @@ impl UpstreamWorker {
         crun: Option<&Path>,
     ) -> Result<Self> {
         let mut worker = UpstreamWorker {
+            command: Command::new("unshare"),
             process: None,
             cgroup_root: format!("/kontiki-reference-{}", std::process::id()),
             dir: tempfile::Builder::new()
                 .prefix("kontiki-reference-")
                 .tempdir()?,
         };
-        let dir = worker.dir.path();
+        let dir = &worker.dir().to_owned();
         let mut runtime = ContainerdConfig::new(dir, &dir.join("run"));
         runtime.socket = dir.join("containerd.sock");
         let handler = crun.map(|binary| ("crun".to_owned(), binary.to_owned()));
@@ -87,6 +93,9 @@ impl UpstreamWorker {
             "cgroupRoot": worker.cgroup_root, "failSwapOn": false, "failCgroupV1": false,
             "evictionHard": {"memory.available": "100Mi"}, "imageGCHighThresholdPercent": 100,
             "kubeAPIQPS": 5000, "kubeAPIBurst": 5000, "resolvConf": "",
+            // Only the test's network namespace reaches it.
+            "authentication": {"anonymous": {"enabled": true}, "webhook": {"enabled": false}},
+            "authorization": {"mode": "AlwaysAllow"},
         });
         fs::write(dir.join("kubelet.json"), kubelet.to_string())?;
         let proxy = json!({
@@ -97,18 +106,24 @@ impl UpstreamWorker {
         fs::write(dir.join("kube-proxy.json"), proxy.to_string())?;
         KernelCgroups::default().apply(&worker.cgroup_root, &CgroupLimits::default())?;
         let log = dir.join("log");
-        let child = Command::new("unshare")
+        worker
+            .command
             .args(["--mount", "--pid", "--kill-child", "--mount-proc"])
             .args(["sh", "-ec", SCRIPT])
             .env("DIR", dir)
+            .env(
+                "SERVICES",
+                Layers::default()
+                    .get(NetworkSettings::service_cidr)
+                    .to_string(),
+            )
             .env("CRUN", crun.unwrap_or(Path::new("")))
             .env("CGROUP", &worker.cgroup_root)
             .env("BIN", apiserver.with_file_name(""))
             .env("KUBECONFIG", kubeconfig)
             .env("ADDRESS", TEST_HOST_IP.to_string())
-            .stderr(File::create(&log)?)
-            .spawn()?;
-        worker.process = Some(KillOnDrop(child));
+            .stderr(File::create(&log)?);
+        worker.spawn()?;
         let executor = tokio::runtime::Runtime::new()?;
         let imported = wait::until("containerd has the images", DEADLINE, || {
             executor.block_on(images::ensure_pause_image(&runtime))?;
@@ -118,6 +133,16 @@ impl UpstreamWorker {
         Ok(worker)
     }
 
+    pub(super) fn spawn(&mut self) -> Result<()> {
+        self.process = Some(KillOnDrop(self.command.spawn()?));
+        Ok(())
+    }
+
+    /// Ends the processes and the pods.
+    pub(super) fn kill(&mut self) {
+        self.process = None;
+    }
+
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -125,7 +150,7 @@ impl UpstreamWorker {
 
 impl Drop for UpstreamWorker {
     fn drop(&mut self) {
-        self.process = None;
+        self.kill();
         process::check_clean_up(wait::until("the pods have ended", DEADLINE, || {
             KernelCgroups::default().remove(&self.cgroup_root)?;
             Ok(String::new())

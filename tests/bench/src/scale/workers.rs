@@ -1,26 +1,27 @@
-//! A whole worker beside upstream's: pods from their creation to their deletion, and a Job.
+//! A whole worker beside upstream's: pods from their creation to their deletion.
 
-use std::path::{Path, PathBuf};
+mod node;
+mod operations;
+
+use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use kontiki_json::{Value, json};
 use kontiki_tests::host::TestHost;
-use kontiki_tests::process;
-use kontiki_tests::worker::TestWorker;
 
-use super::cluster::{Candidate, ControlPlane, FakeNodeCluster};
+use super::cluster::{Candidate, FakeNodeCluster};
 use super::figures::{Row, measure_idle, print_table};
-use super::upstream_worker::UpstreamWorker;
 use super::{Print, Programs, SERVICES_PATH, candidates, pause};
+use node::Node;
 
 /// With the first pod, the last number fills a node.
 const POD_COUNTS: [u64; 3] = [10, 50, 109];
-const JOB_RUNS: usize = 5;
+/// The Deployment and the Service of the first pod.
+const FIRST: &str = "first";
 const CRUN: &str = "/usr/bin/crun";
 const IMAGE: &str = "nginx:stable";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
-const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const STEP_TIME_MAX: Duration = Duration::from_secs(180);
 
@@ -41,7 +42,7 @@ pub fn run(programs: Programs<'_>, span: Duration, print: Print<'_>) -> Result<(
     let (mut names, mut columns) = (Vec::new(), Vec::new());
     for (name, candidate, runtime) in all.chain(programs.reference.map(with_crun)) {
         print(&format!("measuring {name}"));
-        let (worker, mut rows) = (
+        let (mut worker, mut rows) = (
             Worker::start(candidate, runtime.map(Path::new))?,
             Vec::new(),
         );
@@ -49,7 +50,9 @@ pub fn run(programs: Programs<'_>, span: Duration, print: Print<'_>) -> Result<(
             rows.extend(worker.run_web_servers(count, span, print)?);
             rows.push(worker.delete_web_servers(count)?);
         }
-        rows.push(worker.run_jobs()?);
+        rows.extend([worker.run_jobs()?, worker.run_execs()?]);
+        rows.extend(worker.load_service(span)?);
+        rows.extend([worker.run_exec_probes(span)?, worker.reboot()?]);
         names.push(name);
         columns.push(rows);
     }
@@ -57,12 +60,14 @@ pub fn run(programs: Programs<'_>, span: Duration, print: Print<'_>) -> Result<(
     Ok(())
 }
 
+fn http_probe() -> Value {
+    json!({"httpGet": {"port": 80}})
+}
+
 /// A cluster with one worker of either kind, which runs one web server.
 pub(super) struct Worker {
     /// The fields are dropped in this order.
-    _node: Box<dyn std::any::Any>,
-    /// The command lines of all its processes contain this path.
-    dir: PathBuf,
+    node: Node,
     cluster: FakeNodeCluster,
     _host: TestHost,
 }
@@ -72,30 +77,13 @@ impl Worker {
     pub(super) fn start(candidate: Candidate<'_>, runtime: Option<&Path>) -> Result<Worker> {
         let _host = TestHost::enter_new_network_namespace()?;
         let cluster = FakeNodeCluster::start_without_nodes(candidate)?;
-        let image = xtask::artefacts::web_image()?;
-        let (dir, _node): (_, Box<dyn std::any::Any>) = match (candidate, &cluster.control_plane) {
-            (Candidate::Kontiki(program), ControlPlane::Master(master)) => {
-                let line = master.run_kontiki(&["token", "create", "--print-join-command"])?;
-                let mut node = TestWorker::new(program, 1)?;
-                node.start(&Vec::from_iter(line.split_whitespace().skip(1)), master)?;
-                node.run(&["image", "import", &image])?;
-                (node.path(""), Box::new(node))
-            }
-            (Candidate::Upstream(program), plane) => {
-                let kubeconfig = plane.kubeconfig();
-                let node = UpstreamWorker::start(program, &kubeconfig, image.as_ref(), runtime)?;
-                (node.dir().to_owned(), Box::new(node))
-            }
-            _ => bail!("a worker of Kontiki needs a master"),
-        };
         let worker = Worker {
-            _node,
-            dir,
+            node: Node::start(candidate, &cluster.control_plane, runtime)?,
             cluster,
             _host,
         };
         // The first pod also waits for the node, and unpacks the image.
-        worker.start_web_servers("first", 1)?;
+        worker.start_web_servers(FIRST, 1, &http_probe())?;
         Ok(worker)
     }
 
@@ -114,11 +102,10 @@ impl Worker {
         Ok(progress.seconds())
     }
 
-    /// Starts web servers with a probe, and returns the seconds until all are ready.
-    fn start_web_servers(&self, name: &str, replicas: u64) -> Result<f64> {
+    /// Starts web servers with a liveness probe, and returns the seconds until all are ready.
+    fn start_web_servers(&self, name: &str, replicas: u64, probe: &Value) -> Result<f64> {
         let labels = json!({"app": name});
         // A readiness probe would add its period to the start of some pods.
-        let probe = json!({"httpGet": {"port": 80}});
         let container = json!({"name": "web", "image": IMAGE, "livenessProbe": probe});
         let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
         let selector = json!({"matchLabels": labels});
@@ -140,20 +127,9 @@ impl Worker {
         span: Duration,
         print: Print<'_>,
     ) -> Result<[Row; 3]> {
-        let seconds = self.start_web_servers(&format!("web-{count}"), count)?;
+        let seconds = self.start_web_servers(&format!("web-{count}"), count, &http_probe())?;
         pause(3 * span);
-        let dir = self.dir.display().to_string();
-        let [shims, containerd, agent] = ["containerd-shim", "containerd", ""].map(|kind| {
-            let is_of_kind = |command: &str| {
-                let program = command.split(' ').next().unwrap_or_default();
-                let program = program.rsplit('/').next().unwrap_or_default();
-                let mut kinds = ["containerd-shim", "containerd", ""].into_iter();
-                kinds.find(|kind| program.starts_with(kind)) == Some(kind)
-            };
-            Vec::from_iter(process::find_all(|_, command| {
-                command.contains(&dir) && is_of_kind(command)
-            }))
-        });
+        let [agent, containerd, shims] = self.node.processes();
         let parts = measure_idle([&agent, &containerd, &shims], 6 * span)?;
         for (name, part) in ["agent", "containerd", "shims"].iter().zip(parts) {
             let (memory, cpu) = (part.memory_mib, part.cpu_percent);
@@ -185,23 +161,5 @@ impl Worker {
             |pods| Some(pods["items"].as_array()?.is_empty().into()),
         )?;
         Ok(("their deletion".into(), format!("{seconds:.1} s")))
-    }
-
-    fn run_jobs(&self) -> Result<Row> {
-        let container = json!({"name": "job", "image": IMAGE, "command": ["true"]});
-        let pod = json!({"spec": {"containers": [container], "restartPolicy": "Never"}});
-        let run = |number| {
-            let name = format!("job-{number}");
-            let job = json!({"metadata": {"name": name}, "spec": {"template": pod}});
-            self.time(
-                || self.cluster.create(JOBS, &job),
-                (&format!("{JOBS}/{name}"), 1),
-                |job| Some(job["status"]["completionTime"].is_string().into()),
-            )
-        };
-        let mut seconds = (0..JOB_RUNS).map(run).collect::<Result<Vec<_>>>()?;
-        seconds.sort_by(f64::total_cmp);
-        let median = format!("{:.2} s", seconds[JOB_RUNS / 2]);
-        Ok(("a Job from creation to completion".into(), median))
     }
 }
