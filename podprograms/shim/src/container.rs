@@ -174,7 +174,7 @@ impl Container {
         self.bundle.anchor_cgroup(&spec)?;
         drop(spec);
         rootfs::mount_all(&request.rootfs, &self.bundle).await?;
-        let (prepared, ends) = self.init.fifos.prepare(self.owner()).await?;
+        let (prepared, ends) = self.init.fifos.prepare(&self.bundle, self.owner()).await?;
         let child = runtime.create(&self.options, ends).await?;
         connect(&self.init, &child, prepared).map(|()| child)
     }
@@ -366,7 +366,7 @@ impl Container {
             if !self.init.is_alive() {
                 return Err(Error::State("in a container that has stopped"));
             }
-            let (prepared, ends) = process.fifos.prepare(self.owner()).await?;
+            let (prepared, ends) = process.fifos.prepare(&self.bundle, self.owner()).await?;
             let child = self.runtime()?.exec(&spec, ends).await?;
             connect(&process, &child, prepared).map(|()| child)
         };

@@ -7,7 +7,7 @@ use containerd_shim_protos::api::Status;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::watch;
 
-use crate::error::{Context, Error, Result};
+use crate::error::{Context, Error, Result, log_failure};
 use crate::reaper::{Exit, Watched};
 use crate::stdio::{Fifos, Streams};
 
@@ -19,6 +19,7 @@ struct State {
     /// containerd may ask for these before the start.
     is_input_closed: bool,
     size: Option<(u32, u32)>,
+    signal: Option<u32>,
 }
 
 pub(crate) struct Process {
@@ -76,11 +77,10 @@ impl Process {
         let mut state = self.state();
         streams.input_writer.take_if(|_| state.is_input_closed);
         (state.child, state.streams) = (Some(child), streams);
-        let size = state.size;
+        let (size, signal) = (state.size, state.signal);
         drop(state);
-        if let Some((columns, rows)) = size {
-            crate::error::log_failure(self.resize(columns, rows));
-        }
+        log_failure(size.map_or(Ok(()), |(columns, rows)| self.resize(columns, rows)));
+        let _exited = signal.map(|number| self.signal(number));
     }
 
     pub(crate) fn exit(&self) -> Option<Exit> {
@@ -97,11 +97,19 @@ impl Process {
         exit.ok().and_then(|e| *e).expect("the sender is in self")
     }
 
-    /// Signals the process itself, without its OCI runtime.
+    /// Signals the process itself, without its OCI runtime. One that is being started gets the
+    /// signal afterwards.
     pub(crate) fn signal(&self, number: u32) -> Result<()> {
-        let pid = Pid::from_raw(self.pid().cast_signed()).ok_or(Error::State("not started"))?;
         let signal = Signal::from_named_raw(number.cast_signed());
         let signal = signal.ok_or(Error::Unsupported("this signal for this process"))?;
+        let Some(pid) = Pid::from_raw(self.pid().cast_signed()) else {
+            if self.exit().is_some() {
+                return Err(Error::Exited);
+            }
+            self.require(&[Status::RUNNING])?;
+            self.state().signal = Some(number);
+            return Ok(());
+        };
         match self.is_alive() {
             true => kill_process(pid, signal).to("send the signal"),
             false => Err(Error::Exited),
@@ -126,5 +134,27 @@ impl Process {
         let mut streams = std::mem::take(&mut self.state().streams);
         let copied = async { while streams.outputs.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(limit, copied).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::reaper::Reaper;
+
+    #[tokio::test]
+    async fn a_signal_during_the_start_arrives_after_it() {
+        let (reaper, process) = (
+            Reaper::start().expect("started"),
+            Process::new(Fifos::default()),
+        );
+        assert!(matches!(process.signal(9), Err(Error::State(_))));
+        process.set_status(Status::RUNNING);
+        process.signal(9).expect("accepted");
+        let child = std::process::Command::new("sleep").arg("5").spawn();
+        let child = child.map(|child| reaper.watch(&child)).expect("spawned");
+        process.attach(child.clone(), Streams::default());
+        assert_eq!(child.exit().await.status, 137);
+        assert!(matches!(process.signal(9), Err(Error::Exited)));
     }
 }

@@ -15,6 +15,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::task::JoinSet;
 
+use crate::bundle::Bundle;
 use crate::error::{Context, Error, Result, log_failure};
 use crate::fd::{Output, open_input, open_output, read_chunk};
 use crate::reaper::Watched;
@@ -77,7 +78,11 @@ async fn copy(from: &Receiver, to: &mut Sender) -> io::Result<()> {
 
 impl Fifos {
     /// `owner` is the root of the container's user namespace.
-    pub(crate) async fn prepare(&self, owner: (u32, u32)) -> Result<(Prepared, ChildEnds)> {
+    pub(crate) async fn prepare(
+        &self,
+        bundle: &Bundle,
+        owner: (u32, u32),
+    ) -> Result<(Prepared, ChildEnds)> {
         if self.stdout.contains("://") {
             return Err(Error::Unsupported("output to a URI"));
         }
@@ -91,7 +96,7 @@ impl Fifos {
             outputs.push(open_output(path).await.to("open the output")?);
         }
         let (kind, ends) = if self.is_terminal {
-            let socket = TerminalSocket::new()?;
+            let socket = TerminalSocket::new(bundle)?;
             let ends = ChildEnds::Terminal(socket.path.clone());
             (Kind::Terminal(socket), ends)
         } else {

@@ -1,8 +1,9 @@
 //! [`Terminal`]: the master of a process's pseudoterminal.
 
+use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::mem::MaybeUninit;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::io::{AsyncWriteExt, Interest};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::sleep;
 
+use crate::bundle::Bundle;
 use crate::error::{Context, Result};
 use crate::fd::{Output, read_chunk, register};
 use crate::reaper::Watched;
@@ -30,15 +32,24 @@ const CHUNK_BYTES: usize = 4096;
 pub(crate) struct TerminalSocket {
     pub(crate) path: PathBuf,
     listener: UnixListener,
+    /// The path leads through it.
+    _bundle: File,
 }
 
 pub(crate) struct Terminal(AsyncFd<OwnedFd>);
 
 impl TerminalSocket {
-    pub(crate) fn new() -> Result<TerminalSocket> {
-        let path = sockets::new_path()?;
+    /// The socket is in the bundle, so it goes with that if the shim is killed.
+    pub(crate) fn new(bundle: &Bundle) -> Result<TerminalSocket> {
+        let _bundle = File::open(&bundle.0).to("open the bundle")?;
+        let short = format!("/proc/{}/fd/{}", std::process::id(), _bundle.as_raw_fd());
+        let path = sockets::new_path_in(short.as_ref())?;
         let listener = sockets::listen(&path)?;
-        Ok(TerminalSocket { path, listener })
+        Ok(TerminalSocket {
+            path,
+            listener,
+            _bundle,
+        })
     }
 
     /// The runtime has sent it before its exit.
