@@ -73,6 +73,7 @@ pub(crate) fn start(namespace: &str) -> Result<()> {
     if let Some(socket) = running.filter(|socket| sockets::is_served(socket)) {
         return answer(bundle.set_socket(&socket)?.as_bytes());
     }
+    close_inherited_files().to("close the files of containerd's caller")?;
     let socket = sockets::new_path()?;
     let address = bundle.set_socket(&socket)?;
     let listener = sockets::listen(&socket)?;
@@ -80,6 +81,19 @@ pub(crate) fn start(namespace: &str) -> Result<()> {
         true => serve(namespace, listener, &socket),
         false => answer(address.as_bytes()),
     }
+}
+
+/// They would reach the sandbox, where containers could open them.
+#[allow(unsafe_code, reason = "the files have no owner")]
+fn close_inherited_files() -> io::Result<()> {
+    let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
+    let names = names.collect::<io::Result<Vec<_>>>()?;
+    let numbers = names.iter().filter_map(|name| name.to_str()?.parse().ok());
+    for number in numbers.filter(|number| *number > libc::STDERR_FILENO) {
+        // SAFETY: the program has no file of its own open. That of the list is closed already.
+        unsafe { libc::close(number) };
+    }
+    Ok(())
 }
 
 #[allow(unsafe_code, reason = "only libc has fork and mallopt")]

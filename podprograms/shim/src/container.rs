@@ -23,9 +23,8 @@ use crate::stdio::{Fifos, Prepared, Streams};
 use crate::{rootfs, sandbox};
 
 const SIGKILL: u32 = libc::SIGKILL.cast_unsigned();
-/// For the rest of the output, after the exit of the first and of a further process.
+/// How long an exit waits for a running containerd to read the rest of the log.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
-const EXEC_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a process that has got SIGKILL, and may wait for a disk.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -62,7 +61,10 @@ pub(crate) struct Container {
 /// Connects a new process, or else kills it.
 fn connect(process: &Process, child: &Watched, prepared: Prepared) -> Result<()> {
     match prepared.connect(child) {
-        Ok(streams) => Ok(process.attach(child.clone(), streams)),
+        Ok(streams) => {
+            process.attach(child.clone(), streams);
+            Ok(())
+        }
         Err(error) => {
             process.attach(child.clone(), Streams::default());
             let _exited = process.signal(SIGKILL);
@@ -234,6 +236,14 @@ impl Container {
         for exec in execs.iter().filter(|e| e.status() == Status::RUNNING) {
             let _ = timeout(KILL_TIMEOUT, exec.wait()).await;
         }
+        // containerd stops reading when it hears of the exit. One that restarts reads only the logs
+        // of running containers.
+        while self.init.status() != Status::CREATED {
+            let is_read = self.pod.events.is_containerd_up();
+            if self.init.flush(LOG_TIMEOUT).await || is_read && self.pod.events.is_containerd_up() {
+                break;
+            }
+        }
         self.report_exit(&self.id, &self.init, exit);
     }
 
@@ -321,13 +331,13 @@ impl Container {
         drop(guard);
         let exit = timeout(KILL_TIMEOUT, self.init.wait()).await;
         let exit = exit.unwrap_or_else(|_| Exit::killed());
-        self.init.close_streams(LOG_TIMEOUT).await;
+        self.init.close_streams().await;
         let execs = std::mem::take(&mut *self.execs());
         for exec in execs.into_values() {
             if exec.process.exit().is_none() {
                 exec.process.set_exit(Exit::killed());
             }
-            exec.process.close_streams(EXEC_OUTPUT_TIMEOUT).await;
+            exec.process.close_streams().await;
         }
         let event = events::TaskDelete {
             container_id: self.id.clone(),
@@ -387,7 +397,7 @@ impl Container {
         process.require(&[Status::CREATED, Status::STOPPED])?;
         let exit = process.exit().unwrap_or_else(|| Exit::now(0));
         process.set_exit(exit);
-        process.close_streams(EXEC_OUTPUT_TIMEOUT).await;
+        process.close_streams().await;
         self.execs().remove(exec_id);
         Ok(exit)
     }

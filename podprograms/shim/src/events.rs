@@ -13,6 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use crate::error::Error;
+use crate::sockets;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -29,6 +30,7 @@ enum Item {
 #[derive(Clone)]
 pub(crate) struct Events {
     namespace: String,
+    socket: String,
     queue: mpsc::UnboundedSender<Item>,
 }
 
@@ -84,8 +86,13 @@ impl Events {
         tokio::spawn(forward_all(format!("unix://{socket}"), receiver));
         Events {
             namespace: namespace.to_owned(),
+            socket,
             queue,
         }
+    }
+
+    pub(crate) fn is_containerd_up(&self) -> bool {
+        sockets::is_served(self.socket.as_ref())
     }
 
     pub(crate) fn send(&self, topic: &str, event: &impl Message) {

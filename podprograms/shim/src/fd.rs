@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 
 const READER_TIMEOUT: Duration = Duration::from_secs(30);
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+const READER_POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// The capacity of a pipe. A stream has a buffer only while it has data.
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -18,7 +19,18 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(crate) struct Output {
     pub(crate) sender: Sender,
     /// While containerd restarts, writes wait instead of failing.
-    _reader: OwnedFd,
+    reader: OwnedFd,
+}
+
+impl Output {
+    /// Closes the FIFO once containerd has read all of it.
+    pub(crate) async fn close(self) {
+        let mut delay = READER_POLL_INTERVAL;
+        while rustix::io::ioctl_fionread(&self.reader).is_ok_and(|bytes| bytes > 0) {
+            sleep(delay).await;
+            delay = READER_POLL_INTERVAL_MAX.min(2 * delay);
+        }
+    }
 }
 
 pub(crate) async fn open_output(path: &str) -> io::Result<Output> {
@@ -32,9 +44,9 @@ pub(crate) async fn open_output(path: &str) -> io::Result<Output> {
             result => break result?,
         }
     };
-    let _reader = OpenOptions::new().open_receiver(path)?;
-    let _reader = _reader.into_nonblocking_fd()?;
-    Ok(Output { sender, _reader })
+    let reader = OpenOptions::new().open_receiver(path)?;
+    let reader = reader.into_nonblocking_fd()?;
+    Ok(Output { sender, reader })
 }
 
 /// Also returns a writer, without which the input would end.

@@ -11,6 +11,8 @@ use crate::error::{Context, Error, Result, log_failure};
 use crate::reaper::{Exit, Watched};
 use crate::stdio::{Fifos, Streams};
 
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Default)]
 struct State {
     status: Status,
@@ -128,12 +130,16 @@ impl Process {
         terminal.map_or(Ok(()), |terminal| terminal.resize(columns, rows))
     }
 
-    /// Closes the streams when the output has been copied. A process that was left in the
-    /// background can keep it open, hence the limit.
-    pub(crate) async fn close_streams(&self, limit: Duration) {
-        let mut streams = std::mem::take(&mut self.state().streams);
-        let copied = async { while streams.outputs.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(limit, copied).await;
+    /// Waits until containerd has all output, and returns whether it has. A process that was left
+    /// in the background can keep it open, and a client may not read.
+    pub(crate) async fn flush(&self, limit: Duration) -> bool {
+        let output = self.state().streams.output.clone();
+        tokio::time::timeout(limit, output.closed()).await.is_ok()
+    }
+
+    pub(crate) async fn close_streams(&self) {
+        self.flush(CLOSE_TIMEOUT).await;
+        self.state().streams = Streams::default();
     }
 }
 

@@ -13,6 +13,7 @@ use rustix::fs::{Gid, Uid, fchown};
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe::{Receiver, Sender};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::bundle::Bundle;
@@ -57,8 +58,19 @@ pub(crate) struct Streams {
     /// Keeps the input open until containerd closes it on purpose.
     pub(crate) input_writer: Option<OwnedFd>,
     pub(crate) terminal: Weak<Terminal>,
-    pub(crate) outputs: JoinSet<()>,
-    input: JoinSet<()>,
+    /// Is closed when containerd has all output.
+    pub(crate) output: watch::Sender<()>,
+    copies: JoinSet<()>,
+}
+
+impl Streams {
+    fn spawn_output(&mut self, copy: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let unfinished = self.output.subscribe();
+        self.copies.spawn(async move {
+            log_failure(copy.await.to("copy output"));
+            drop(unfinished);
+        });
+    }
 }
 
 fn pipe((uid, gid): (u32, u32)) -> io::Result<(OwnedFd, OwnedFd)> {
@@ -137,22 +149,27 @@ impl Prepared {
             Kind::Terminal(socket) => {
                 let terminal = Arc::new(socket.receive().to("receive the terminal")?);
                 streams.terminal = Arc::downgrade(&terminal);
-                let (input, output, process) = (self.input, self.outputs.pop(), process.clone());
-                streams.outputs.spawn(async move {
-                    let copied = terminal.copy(input, output, process).await;
-                    log_failure(copied.to("copy a terminal"));
+                let (input, mut output, process) =
+                    (self.input, self.outputs.pop(), process.clone());
+                streams.spawn_output(async move {
+                    terminal.copy(input, output.as_mut(), process).await?;
+                    drop(terminal);
+                    if let Some(output) = output {
+                        output.close().await;
+                    }
+                    Ok(())
                 });
             }
             Kind::Pipes(input, outputs) => {
                 if let Some((from, mut to)) = self.input.zip(input) {
                     // The process need not read all of it.
-                    (streams.input).spawn(async move { _ = copy(&from, &mut to).await });
+                    (streams.copies).spawn(async move { _ = copy(&from, &mut to).await });
                 }
-                for (from, to) in outputs.into_iter().zip(self.outputs) {
-                    streams.outputs.spawn(async move {
-                        // The task takes all of it, with the reader.
-                        let mut to = to;
-                        log_failure(copy(&from, &mut to.sender).await.to("copy output"));
+                for (from, mut to) in outputs.into_iter().zip(self.outputs) {
+                    streams.spawn_output(async move {
+                        copy(&from, &mut to.sender).await?;
+                        to.close().await;
+                        Ok(())
                     });
                 }
             }

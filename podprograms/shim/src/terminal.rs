@@ -95,7 +95,7 @@ impl Terminal {
     pub(crate) async fn copy(
         &self,
         input: Option<Receiver>,
-        mut output: Option<Output>,
+        mut output: Option<&mut Output>,
         process: Watched,
     ) -> io::Result<()> {
         let mut end = std::pin::pin!(async {
@@ -117,7 +117,10 @@ impl Terminal {
                 let write = async {
                     match &mut output {
                         Some(output) => output.sender.write_all(&chunk[..count]).await,
-                        None => Ok(tokio::task::yield_now().await),
+                        None => {
+                            tokio::task::yield_now().await;
+                            Ok(())
+                        }
                     }
                 };
                 let mut write = std::pin::pin!(write);
