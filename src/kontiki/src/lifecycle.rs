@@ -29,8 +29,6 @@ use crate::worker::{self, agent};
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the exit after a failure waits for the stop of volumes that fill the disk.
 const VOLUME_STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// After readiness: the time in which the components list their objects and reconcile them once.
-const WARM_UP_TIME: Duration = Duration::from_secs(15);
 
 /// The components that shut down gracefully, each set as soon as it runs.
 #[derive(Clone, Default)]
@@ -235,14 +233,8 @@ fn tasks_until_signal(node: &Arc<DeclaredNode>) -> (Tasks, RunningComponents) {
 /// Reports readiness, waits until the task group is cancelled, and closes the store last.
 async fn wait_and_shut_down(tasks: &Tasks, master: Option<Master>) -> Result<()> {
     notify::ready();
-    let cancelled = || tasks.token().cancelled();
-    if tokio::time::timeout(WARM_UP_TIME, cancelled())
-        .await
-        .is_err()
-    {
-        kontiki_host::malloc::release_program_pages();
-    }
-    cancelled().await;
+    let idle = crate::idle_memory::release_after_bursts(tasks);
+    tasks.token().run_until_cancelled(idle).await;
     if let (Some(master), Some(_)) = (&master, tasks.failure()) {
         // After a task failure, the signal handler has not run the graceful shutdown.
         master.shutdown.run().await;

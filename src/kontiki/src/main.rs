@@ -7,6 +7,7 @@
 // Connects a node to its Machine: what it starts with, and what it reports.
 mod declared_node;
 mod diagnostics;
+mod idle_memory;
 // Runs a master, a worker or both until a signal or a failed task stops the process.
 mod lifecycle;
 mod master;

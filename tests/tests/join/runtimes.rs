@@ -33,7 +33,12 @@ fn create_pod(master: &TestMaster, name: &str, class: &str) -> Result<()> {
 }
 
 /// A file in the bundle of a pod's container, once that runs.
-pub(super) fn read_bundle(master: &TestMaster, worker: &TestWorker, pod: &str, file: &str) -> Result<String> {
+pub(super) fn read_bundle(
+    master: &TestMaster,
+    worker: &TestWorker,
+    pod: &str,
+    file: &str,
+) -> Result<String> {
     let id = master.observer().until("the pod runs", DEADLINE, |api| {
         let status = "jsonpath={.status.phase} {.status.containerStatuses[0].containerID}";
         let status = api.read(&["get", "pod", pod, "-o", status])?;

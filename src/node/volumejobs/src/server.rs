@@ -14,7 +14,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::DropGuard;
 
 use crate::backups::StoredFiles;
 use crate::error::JobError;
@@ -31,10 +30,6 @@ use crate::storage::{Answered, RemoteBackend};
 const POLL_TIME: Duration = Duration::from_secs(1);
 /// A job is cancelled when the leader has not asked for it for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// Freed memory is returned this long after a request, and again when the threads for blocking
-/// work have ended. The allocator of an idle process would keep it. The code of a copy follows.
-const RELEASE_DELAYS: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(10)];
-const RELEASE_HOLD: Duration = Duration::from_millis(5);
 /// Further jobs are refused.
 const JOBS_MAX: usize = 256;
 
@@ -63,8 +58,6 @@ pub struct VolumeJobs {
     layout: Layout,
     stored: StoredFiles,
     jobs: Mutex<HashMap<u64, Arc<RunningJob>>>,
-    /// Of the task that returns memory after the last request.
-    release: Mutex<Option<DropGuard>>,
     tasks: Tasks,
 }
 
@@ -159,7 +152,6 @@ impl VolumeJobs {
             stored: StoredFiles::new(layout.clone()),
             layout,
             jobs: Mutex::default(),
-            release: Mutex::default(),
             tasks: tasks.clone(),
         })
     }
@@ -186,30 +178,7 @@ impl VolumeJobs {
                 }
             }
         };
-        self.release_memory_later();
         protocol::encode(&reply, &content)
-    }
-
-    fn release_memory_later(&self) {
-        let token = CancellationToken::new();
-        *self.release.lock() = Some(token.clone().drop_guard());
-        let tasks = self.tasks.clone();
-        let release = token.run_until_cancelled_owned(async move {
-            for delay in RELEASE_DELAYS {
-                sleep(delay).await;
-                // Only the thread that has allocated a pack can return it. Each task holds its
-                // thread for a moment, which leaves the next task to another.
-                for _ in 0..Handle::current().metrics().num_workers() {
-                    tasks.spawn_transient("volume job memory", async {
-                        mimalloc::collect(true);
-                        std::thread::park_timeout(RELEASE_HOLD);
-                    });
-                }
-            }
-            kontiki_host::malloc::release_program_pages();
-        });
-        (self.tasks)
-            .spawn_transient_until_cancelled("volume job memory", async { _ = release.await });
     }
 
     fn answer(&self, request: Request, content: Bytes) -> Result<(Reply, Bytes), JobError> {
@@ -303,12 +272,7 @@ impl VolumeJobs {
         // A second copy is of no use until its difference is applied.
         let needs_leader = !matches!(job, Job::Receive { .. } | Job::Prepare { .. });
         let (this, state) = (self.clone(), running.clone());
-        let mut work = spawn_blocking(move || {
-            let result = this.run(&job, &state, &calls);
-            // Other work may keep this thread, and with it what the job has freed.
-            mimalloc::collect(true);
-            result
-        });
+        let mut work = spawn_blocking(move || this.run(&job, &state, &calls));
         let result = tokio::select! {
             result = &mut work => Some(result),
             () = self.tasks.token().cancelled() => None,
