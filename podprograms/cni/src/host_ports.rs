@@ -1,8 +1,8 @@
 //! Forwards ports of the node to pods.
 //!
 //! Each pod with host ports has a file in `NETWORK.host-ports`, beside the directory of addresses.
-//! Every change writes all rules from these files, under the lock of the network. So it also repairs
-//! what a crash or another program has done to the tables.
+//! Every change writes all rules from these files, under the lock of the network. So it also
+//! repairs what a crash or another program has done to the tables.
 
 mod conntrack;
 mod portmap;
@@ -160,8 +160,8 @@ pub(crate) fn add(host: &Links, network: &Network, pod: &PodPorts) -> Result<(),
     Ok(())
 }
 
-/// Closes the host ports of a pod. With `may_have_rules`, a pod without a file is taken to be one of
-/// the standard plugins.
+/// Closes the host ports of a pod. With `may_have_rules`, a pod without a file is taken to be one
+/// of the standard plugins.
 pub(crate) fn remove(
     host: &Links,
     network: &Network,

@@ -5,8 +5,8 @@
 //! The agent also runs it with the argument `restore-host-ports`.
 //!
 //! Invariants: allocated addresses are stored as `host-local` stores them, so each can release
-//! those of the other. An address is reserved before it is in use, and released after that. A failed
-//! ADD leaves nothing of the pod, and DEL removes what a killed one has left.
+//! those of the other. An address is reserved before it is in use, and released after that. A
+//! failed ADD leaves nothing of the pod, and DEL removes what a killed one has left.
 
 mod addresses;
 mod bridge;

@@ -1,6 +1,7 @@
 //! Benchmark of a node's DNS server on one core: queries per second and latencies, over loopback.
 
 mod coredns;
+pub mod server;
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -12,10 +13,10 @@ use anyhow::{Context, Result, ensure};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 
 use super::child::{Child, ChildRequest};
-use super::dns_server::{self, DnsServerRequest, SERVICES};
 use kontiki_tests::dns::a_record_query;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::{process, wait};
+use server::{DnsServerRequest, SERVICES};
 
 /// Queries in flight when the server is saturated.
 const QUERIES_IN_FLIGHT: usize = 32;
@@ -41,7 +42,7 @@ pub fn run(span: Duration, print: &mut dyn FnMut(&str)) -> Result<()> {
     let upstream = FixedResolver::start()?;
     // The server runs in a child process. `KIND` selects what that process runs, and `Specific`
     // wraps a request that only this kind supports.
-    let mut child = Child::start(dns_server::KIND, "the DNS server")?;
+    let mut child = Child::start(server::KIND, "the DNS server")?;
     let start = ChildRequest::Specific(DnsServerRequest::Start {
         upstream: upstream.address,
     });

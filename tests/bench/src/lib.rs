@@ -5,8 +5,6 @@ pub mod catch_up;
 pub mod child;
 pub mod disk;
 pub mod dns;
-// Helper: the child process of `dns`.
-pub mod dns_server;
 // Helper: an etcd cluster for comparison, which `etcd_client` puts under load.
 pub mod etcd;
 pub mod etcd_client;

@@ -12,9 +12,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_bench::child::{self, CHILD_FLAG};
 use kontiki_bench::{
-    Programs, catch_up, dns, dns_server, etcd_client, failover, image, kubelet, lifecycle,
-    master_join, network_policies, node, pod_network, restart, scale, server, service_proxy,
-    services, store, store_child, worker_join,
+    Programs, catch_up, dns, etcd_client, failover, image, kubelet, lifecycle, master_join,
+    network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
+    store_child, worker_join,
 };
 use kontiki_tests::browser;
 
@@ -249,7 +249,7 @@ fn run_child(kind: &str) -> Result<()> {
         .build()?;
     runtime.block_on(async {
         match kind {
-            dns_server::KIND => child::run(dns_server::DnsServer).await,
+            dns::server::KIND => child::run(dns::server::DnsServer).await,
             service_proxy::KIND => child::run(service_proxy::ServiceProxy::default()).await,
             store_child::KIND => child::run(store_child::StoreChild::default()).await,
             etcd_client::KIND => child::run(etcd_client::EtcdClient::default()).await,

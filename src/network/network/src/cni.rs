@@ -137,7 +137,8 @@ pub(crate) fn own_plugin(bridge: &str, ipam_dir: &Path, service_cidrs: &[IpNet])
     })
 }
 
-/// The directory in which [`OWN_PLUGIN`] keeps host ports. Once it exists, so does the table of IPv4.
+/// The directory in which [`OWN_PLUGIN`] keeps host ports. Once it exists, so does the table of
+/// IPv4.
 pub(crate) fn host_ports_dir(ipam_dir: &Path) -> PathBuf {
     ipam_dir.join(format!("{NETWORK_NAME}.host-ports"))
 }

@@ -1,5 +1,5 @@
-//! The pod network: connects the pods of a node to a bridge with a CNI plugin, and routes packets to
-//! the pods of other nodes.
+//! The pod network: connects the pods of a node to a bridge with a CNI plugin, and routes packets
+//! to the pods of other nodes.
 //!
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the local Node has a
 //! `spec.podCIDR`, it sets up forwarding and masquerading, routes to all other nodes, directly or

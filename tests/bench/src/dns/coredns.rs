@@ -7,7 +7,7 @@ use anyhow::Result;
 use kontiki_tests::process::KillOnDrop;
 use xtask::process::find_program;
 
-use crate::dns_server::SERVICES;
+use super::server::SERVICES;
 
 pub(super) const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 53);
 

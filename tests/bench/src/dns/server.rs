@@ -11,7 +11,7 @@ use kontiki_json::{Value, json};
 use kontiki_reconcile::fake::FakeApi;
 use serde::{Deserialize, Serialize};
 
-use super::child::{ChildRequest, ServeRequests};
+use crate::child::{ChildRequest, ServeRequests};
 
 /// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "dns";
