@@ -4,7 +4,7 @@
 //! FIFO, and SELinux would keep it from a file of the host.
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Weak};
@@ -57,6 +57,8 @@ enum Kind {
 pub(crate) struct Streams {
     /// Keeps the input open until containerd closes it on purpose.
     pub(crate) input_writer: Option<OwnedFd>,
+    /// containerd drops the output of a terminal when a write to its input fails.
+    input_reader: Option<OwnedFd>,
     pub(crate) terminal: Weak<Terminal>,
     /// Is closed when containerd has all output.
     pub(crate) output: watch::Sender<()>,
@@ -149,6 +151,8 @@ impl Prepared {
             Kind::Terminal(socket) => {
                 let terminal = Arc::new(socket.receive().to("receive the terminal")?);
                 streams.terminal = Arc::downgrade(&terminal);
+                let reader = self.input.as_ref().map(|r| r.as_fd().try_clone_to_owned());
+                streams.input_reader = reader.transpose().to("keep the input open")?;
                 let (input, mut output, process) =
                     (self.input, self.outputs.pop(), process.clone());
                 streams.spawn_output(async move {
