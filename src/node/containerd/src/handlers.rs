@@ -110,7 +110,9 @@ pub(crate) async fn choose_default(handlers: &Handlers, containerd: &Path) -> &'
     };
     let (text, containerd) = tokio::join!(print_version(binary), print_version(containerd));
     let (text, containerd) = (text.unwrap_or_default(), containerd.unwrap_or_default());
-    let needed = CRUN_DEFAULT_VERSIONS_MIN[usize::from(version_in(&containerd) >= vec![2])];
+    // A containerd that has not told its version may be a new one.
+    let is_version_1 = version_in(&containerd).first() == Some(&1);
+    let needed = CRUN_DEFAULT_VERSIONS_MIN[usize::from(!is_version_1)];
     // Without libseccomp it would ignore the profiles of pods.
     match text.contains("+SECCOMP") && version_in(&text) >= needed.to_vec() {
         true => CRUN,
@@ -246,6 +248,7 @@ mod tests {
             (crun("1.20 +SECCOMP"), CONTAINERD_2, "", RUNC),
             (crun("1.21"), CONTAINERD_2, "", RUNC),
             (crun("1.8.1 +SECCOMP"), CONTAINERD_1, "", CRUN),
+            (crun("1.8.1 +SECCOMP"), "exit 1", "", RUNC),
             (crun("0.17 +SECCOMP"), CONTAINERD_1, "", RUNC),
             (broken, CONTAINERD_2, "no libyajl", RUNC),
         ] {
