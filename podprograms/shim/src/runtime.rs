@@ -1,5 +1,6 @@
 //! [`Runtime`]: calls an OCI runtime with the command line of runc, for one container.
 
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -23,6 +24,7 @@ use crate::stdio::ChildEnds;
 const ROOT: &str = "/run/containerd/runc";
 const RUNC: &str = "runc";
 const CRUN: &str = "crun";
+const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
 
 /// The options of a handler in containerd's configuration.
 pub(crate) fn options(any: &Any) -> Result<Options> {
@@ -67,6 +69,14 @@ fn last_error(log: &str) -> String {
     let mut errors = lines.filter(|line| matches!(&*line.level, "error" | "fatal"));
     let message = errors.next().map(|line| line.msg);
     message.as_deref().unwrap_or(log).trim().to_owned()
+}
+
+/// containerd adds a directory that is usually empty, and the working directory. Searching them for
+/// each library takes a tenth of crun's time.
+fn without_empty_dirs(library_path: &OsStr) -> OsString {
+    let is_used = |dir: &Path| fs::read_dir(dir).is_ok_and(|mut files| files.next().is_some());
+    let dirs = std::env::split_paths(library_path).filter(|dir| is_used(dir));
+    std::env::join_paths(dirs).expect("no part has a colon")
 }
 
 /// crun refuses cgroup v1 if the kernel has left a controller to v2. Containers do not use that
@@ -118,6 +128,9 @@ impl Runtime {
         command.arg(path).arg(name).current_dir(&self.bundle.0);
         // It tunes containerd.
         command.env_remove("GOGC");
+        if let Some(dirs) = std::env::var_os(LIBRARY_PATH) {
+            command.env(LIBRARY_PATH, without_empty_dirs(&dirs));
+        }
         command.stdin(Stdio::null()).stdout(Stdio::null());
         // With a full disk, containers can still be killed and deleted.
         command.stderr(file.map_or_else(|_| Stdio::null(), Stdio::from));
@@ -222,6 +235,12 @@ impl Runtime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn libraries_are_searched_only_where_files_are() {
+        let searched = without_empty_dirs("/nonexistent/lib:/usr/lib::/etc:".as_ref());
+        assert_eq!(searched, "/usr/lib:/etc");
+    }
 
     #[test]
     fn the_message_is_the_last_error_or_else_the_output() {

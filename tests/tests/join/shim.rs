@@ -104,6 +104,8 @@ fn check_shim(options: &[&str], runtime: &str) -> Result<()> {
     let shim = status_line(&first, "PPid:")?;
     let program = fs::read_link(format!("/proc/{shim}/exe"))?;
     ensure!(program.ends_with("containerd-shim-kontiki-v2") && socket.exists());
+    let environment = fs::read_to_string(format!("/proc/{shim}/environ"))?;
+    ensure!(!environment.contains("KONTIKI_TOKEN"));
     process::signal(shim.parse()?, Signal::KILL)?;
     wait_for_status(&master, "victim", "restartCount", "1")?;
     wait::until("the old pod has gone", DEADLINE, || {

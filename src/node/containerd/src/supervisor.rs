@@ -229,6 +229,8 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         .env("GOGC", std::env::var_os("GOGC").unwrap_or(GOGC.into()))
         // runc would wait for each container to report its readiness to systemd.
         .env_remove("NOTIFY_SOCKET")
+        // Shims and plugins inherit the environment, and need no join token.
+        .env_remove("KONTIKI_TOKEN")
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(err)
