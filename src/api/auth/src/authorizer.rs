@@ -26,6 +26,8 @@ pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
 pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
 /// The endpoint that explains the state of an object, from what its user may read.
 pub const WHY_PATH: &str = "/kontiki/v1/why";
+/// The endpoint with the changes of the objects that its user may read.
+pub const HISTORY_PATH: &str = "/kontiki/v1/history";
 /// The prefixes of the endpoints from which nodes get pushed images, and their settings.
 const NODE_PATHS: [&str; 2] = ["/kontiki/v1/images/", "/kontiki/v1/worker-profiles/"];
 
@@ -166,14 +168,14 @@ impl Authorizer {
     }
 
     /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master, nodes
-    /// download, and all users get explanations. Everything else requires the verb `administer` on
-    /// the ClusterConfig. Rules for paths do not apply, because a role that allows reading all of
-    /// them would expose the cluster's keys.
+    /// download, and all users get explanations and the history. Everything else requires the verb
+    /// `administer` on the ClusterConfig. Rules for paths do not apply, because a role that allows
+    /// reading all of them would expose the cluster's keys.
     fn is_endpoint_allowed(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
         if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
             return user.is_in_group(MASTER_JOIN_GROUP);
         }
-        if attributes.path == WHY_PATH && attributes.verb == "get" {
+        if [WHY_PATH, HISTORY_PATH].contains(&attributes.path) && attributes.verb == "get" {
             return !user.is_in_group(UNAUTHENTICATED);
         }
         let is_download =

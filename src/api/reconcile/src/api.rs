@@ -6,6 +6,8 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use kontiki_api::{ApiError, KubernetesVersion, Resource};
 
+use crate::history::{HistoryPage, HistoryQuery};
+
 /// The format of a patch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PatchKind {
@@ -262,6 +264,13 @@ pub trait Api: Send + Sync + 'static {
     async fn get_from_kubelet(&self, _node: &str, _path: &str) -> Result<Bytes, CallError> {
         Err(CallError::Refused(ApiError::bad_request(
             "this client connects to no kubelets",
+        )))
+    }
+
+    /// A page of the changes that people and tools have made, as far as the user may read them.
+    async fn history(&self, _query: HistoryQuery) -> Result<HistoryPage, CallError> {
+        Err(CallError::Refused(ApiError::bad_request(
+            "this client reads no history",
         )))
     }
 

@@ -28,6 +28,7 @@ use crate::api::{
     Api, CallError, ListPage, ListParams, PatchKind, Request, Verb, WatchEvent, WatchParams,
     WatchStream,
 };
+use crate::history::{Change, HistoryPage, HistoryQuery};
 use crate::shared_informer_factory::SharedInformerFactory;
 
 /// Group, plural name, namespace, name.
@@ -54,6 +55,8 @@ struct FakeState {
     uid_counter: u64,
     objects: BTreeMap<FakeObjectKey, Value>,
     history: VecDeque<FakeObjectChange>,
+    /// The answers of [`Api::history`], the oldest first.
+    user_changes: Vec<Change>,
     requests: Vec<Request>,
     reactor: Option<Reactor>,
     list_reactor: Option<ListReactor>,
@@ -89,6 +92,11 @@ impl std::fmt::Debug for FakeApi {
 }
 
 impl FakeApi {
+    /// Adds the newest change to [`Api::history`], which has no other ones and no pages.
+    pub fn record(&self, change: Change) {
+        self.state.lock().user_changes.push(change);
+    }
+
     /// An empty API whose timestamps come from this clock.
     pub fn new(clock: Arc<dyn Clock>) -> FakeApi {
         let state = FakeState {
@@ -97,6 +105,7 @@ impl FakeApi {
             uid_counter: 0,
             objects: BTreeMap::new(),
             history: VecDeque::new(),
+            user_changes: Vec::new(),
             requests: Vec::new(),
             reactor: None,
             list_reactor: None,
@@ -512,6 +521,24 @@ impl FakeSelectors {
 
 #[async_trait]
 impl Api for FakeApi {
+    async fn history(&self, query: HistoryQuery) -> Result<HistoryPage, CallError> {
+        let selects = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
+        let kind = query.kind.split('.').next().unwrap_or_default();
+        let mut changes = self.state.lock().user_changes.clone();
+        changes.retain(|c| {
+            (selects(kind, &c.resource) || kind.eq_ignore_ascii_case(&c.kind))
+                && (selects(&query.namespace, &c.namespace) || c.namespace.is_empty())
+                && selects(&query.name, &c.name)
+                && query.since.is_none_or(|since| c.time > since)
+        });
+        changes.reverse();
+        Ok(HistoryPage {
+            changes,
+            next: None,
+            complete_since: Some(jiff::Timestamp::UNIX_EPOCH),
+        })
+    }
+
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
         let latency = self.state.lock().latency;
         if !latency.is_zero() {

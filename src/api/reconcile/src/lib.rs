@@ -24,6 +24,7 @@ mod decode;
 pub mod devices;
 pub mod events;
 pub mod fake;
+pub mod history;
 pub mod informer;
 mod node_components;
 mod node_events;

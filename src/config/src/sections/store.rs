@@ -28,5 +28,8 @@ crate::settings! {
         /// Size of the store above which new objects are refused, at least 8Mi
         #[setting(Cluster, Live)]
         pub quota: Size = "4Gi",
+        /// Time for which the changes of people and tools are kept; 0s keeps none
+        #[setting(Cluster, Live)]
+        pub history_retention: Duration = "168h",
     }
 }
