@@ -127,9 +127,13 @@ impl Bundle {
         if path.starts_with('/') {
             return Ok(());
         }
+        self.edit_spec(|all| all["linux"]["cgroupsPath"] = format!("/{path}").into())
+    }
+
+    pub(crate) fn edit_spec(&self, edit: impl FnOnce(&mut Value)) -> Result<()> {
         let text = self.read(SPEC).unwrap_or_default();
         let mut all: Value = serde_json::from_str(&text).to("parse the specification")?;
-        all["linux"]["cgroupsPath"] = format!("/{path}").into();
+        edit(&mut all);
         self.write(SPEC, all.to_string().as_bytes()).map(drop)
     }
 

@@ -10,6 +10,7 @@ use containerd_shim_protos::events::task as events;
 use containerd_shim_protos::protobuf::MessageField;
 use containerd_shim_protos::shim::oci::Options;
 use containerd_shim_protos::topics;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use crate::bundle::{self, Bundle, Spec};
@@ -37,8 +38,8 @@ pub(crate) struct Pod {
 
 struct Exec {
     process: Arc<Process>,
-    /// In JSON, until the start.
-    spec: Vec<u8>,
+    /// Until the start.
+    spec: Value,
 }
 
 pub(crate) struct Container {
@@ -350,7 +351,7 @@ impl Container {
         Ok(exit)
     }
 
-    pub(crate) fn add_exec(&self, exec_id: String, spec: Vec<u8>, fifos: Fifos) -> Result<()> {
+    pub(crate) fn add_exec(&self, exec_id: String, spec: Value, fifos: Fifos) -> Result<()> {
         self.runtime()?;
         self.init.require(&[Status::CREATED, Status::RUNNING])?;
         if self.process(&exec_id).is_ok() {
@@ -377,7 +378,7 @@ impl Container {
                 return Err(Error::State("in a container that has stopped"));
             }
             let (prepared, ends) = process.fifos.prepare(&self.bundle, self.owner()).await?;
-            let child = self.runtime()?.exec(&spec, ends).await?;
+            let child = self.runtime()?.exec(spec, self.init.pid(), ends).await?;
             connect(&process, &child, prepared).map(|()| child)
         };
         let child = (launch.await).inspect_err(|_| process.set_exit(Exit::killed()))?;

@@ -12,6 +12,7 @@ mod actions;
 mod bundle;
 mod cgroup;
 mod container;
+mod crun;
 mod error;
 mod events;
 mod fd;

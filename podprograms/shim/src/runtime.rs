@@ -3,7 +3,6 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use containerd_shim_protos::protobuf::Message;
 use containerd_shim_protos::protobuf::well_known_types::any::Any;
 use containerd_shim_protos::shim::oci::Options;
-use rustix::mount::{MountPropagationFlags, UnmountFlags, mount_change, unmount};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::bundle::{self, Bundle};
+use crate::crun;
 use crate::error::{Context, Error, Result};
 use crate::reaper::{Reaper, Watched};
 use crate::stdio::ChildEnds;
@@ -79,23 +78,6 @@ fn without_empty_dirs(library_path: &OsStr) -> OsString {
     std::env::join_paths(dirs).expect("no part has a colon")
 }
 
-/// crun refuses cgroup v1 if the kernel has left a controller to v2. Containers do not use that
-/// one, so crun runs in a mount namespace without it.
-#[allow(unsafe_code, reason = "the namespace is for the child alone")]
-fn hide_cgroup_v2(command: &mut Command) {
-    let controllers = fs::read("/sys/fs/cgroup/unified/cgroup.controllers");
-    if controllers.is_ok_and(|list| !list.is_empty()) {
-        let hide = || -> io::Result<()> {
-            // SAFETY: the table of files stays as it is.
-            unsafe { unshare_unsafe(UnshareFlags::NEWNS)? };
-            mount_change(c"/sys/fs/cgroup", MountPropagationFlags::PRIVATE)?;
-            Ok(unmount(c"/sys/fs/cgroup/unified", UnmountFlags::DETACH)?)
-        };
-        // SAFETY: `hide` only makes system calls.
-        unsafe { command.pre_exec(hide) };
-    }
-}
-
 impl Runtime {
     pub(crate) fn new(
         binary: &str,
@@ -111,6 +93,10 @@ impl Runtime {
             reaper: reaper.clone(),
             calls: AtomicU64::new(0),
         }
+    }
+
+    fn is_crun(&self) -> bool {
+        Path::new(&self.binary).ends_with(CRUN)
     }
 
     /// A name for a file of one call, as calls overlap.
@@ -134,8 +120,8 @@ impl Runtime {
         command.stdin(Stdio::null()).stdout(Stdio::null());
         // With a full disk, containers can still be killed and deleted.
         command.stderr(file.map_or_else(|_| Stdio::null(), Stdio::from));
-        if name != "start" && Path::new(&self.binary).ends_with(CRUN) {
-            hide_cgroup_v2(&mut command);
+        if name != "start" && self.is_crun() {
+            crun::hide_cgroup_v2(&mut command);
         }
         complete(&mut command);
         let child = command.spawn().map(|child| self.reaper.watch(&child));
@@ -165,9 +151,13 @@ impl Runtime {
         arguments: &[&str],
         pid_file: &str,
         ends: ChildEnds,
+        oom_score: Option<i64>,
     ) -> Result<Watched> {
         let launch = self.reaper.launch();
         let complete = |command: &mut Command| {
+            if let Some(score) = oom_score {
+                crun::pass_on_oom_score(command, score);
+            }
             command.arg("--pid-file").arg(self.bundle.file(pid_file));
             match ends {
                 ChildEnds::Terminal(socket) => command.arg("--console-socket").arg(socket),
@@ -184,19 +174,35 @@ impl Runtime {
     }
 
     pub(crate) async fn create(&self, options: &Options, ends: ChildEnds) -> Result<Watched> {
+        if self.is_crun() {
+            (self.bundle).edit_spec(|spec| crun::adapt_spec(spec, &self.bundle.0))?;
+        }
         let dir = self.bundle.0.to_string_lossy();
         let mut arguments = vec!["--bundle", &dir];
         arguments.extend(options.no_pivot_root.then_some("--no-pivot"));
         arguments.extend(options.no_new_keyring.then_some("--no-new-keyring"));
-        self.launch("create", &arguments, bundle::PID, ends).await
+        self.launch("create", &arguments, bundle::PID, ends, None)
+            .await
     }
 
     /// Starts a further process, from its specification in JSON.
-    pub(crate) async fn exec(&self, process: &[u8], ends: ChildEnds) -> Result<Watched> {
+    pub(crate) async fn exec(
+        &self,
+        mut process: Value,
+        init_pid: u32,
+        ends: ChildEnds,
+    ) -> Result<Watched> {
+        let mut oom_score = None;
+        if self.is_crun() {
+            crun::set_default_home(&mut process, format!("/proc/{init_pid}/root").as_ref());
+            oom_score = process["oomScoreAdj"].as_i64();
+        }
         let [spec, pid_file] = ["json", "pid"].map(|extension| self.temporary(extension));
-        let path = self.bundle.write(&spec, process)?;
+        let path = self.bundle.write(&spec, process.to_string().as_bytes())?;
         let arguments = ["--detach", "--process", &path.to_string_lossy()];
-        let launched = self.launch("exec", &arguments, &pid_file, ends).await;
+        let launched = self
+            .launch("exec", &arguments, &pid_file, ends, oom_score)
+            .await;
         self.bundle.remove(&spec);
         self.bundle.remove(&pid_file);
         launched

@@ -179,8 +179,8 @@ impl Task for Service {
         let spec = serde_json::from_slice::<serde_json::Map<_, _>>(&r.spec.value);
         let mut spec = spec.to("parse the process")?;
         spec.insert("terminal".into(), r.terminal.into());
-        let spec = serde_json::to_vec(&spec).to("encode the process")?;
-        self.container(&r.id)?.add_exec(r.exec_id, spec, fifos)?;
+        self.container(&r.id)?
+            .add_exec(r.exec_id, spec.into(), fifos)?;
         Ok(Empty::new())
     }
 

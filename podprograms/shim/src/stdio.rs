@@ -7,9 +7,10 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::process::Stdio;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
-use rustix::fs::{Gid, Uid, fchown};
+use rustix::fs::{FileType, Gid, Mode, OFlags, Uid, fchmod, fchown, makedev, mknodat, openat};
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::io::AsyncWriteExt;
 use tokio::net::unix::pipe::{Receiver, Sender};
@@ -90,6 +91,34 @@ async fn copy(from: &Receiver, to: &mut Sender) -> io::Result<()> {
     }
 }
 
+fn create_null() -> io::Result<OwnedFd> {
+    let tmpfs = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_create(&tmpfs)?;
+    let root = fsmount(
+        &tmpfs,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )?;
+    mknodat(
+        &root,
+        "null",
+        FileType::CharacterDevice,
+        Mode::RUSR,
+        makedev(1, 3),
+    )?;
+    let null = openat(&root, "null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())?;
+    fchmod(&null, Mode::from_raw_mode(0o666))?;
+    Ok(null)
+}
+
+/// A null device of the pod's own. crun gives the streams of a process to its user, and so would
+/// give away the node's `/dev/null`. In a user namespace neither is possible.
+fn null() -> Stdio {
+    static NULL: LazyLock<io::Result<OwnedFd>> = LazyLock::new(create_null);
+    let own = NULL.as_ref().ok().and_then(|null| null.try_clone().ok());
+    own.map_or_else(Stdio::null, Stdio::from)
+}
+
 impl Fifos {
     /// `owner` is the root of the container's user namespace.
     pub(crate) async fn prepare(
@@ -126,7 +155,7 @@ impl Fifos {
     }
 
     fn pipes(&self, owner: (u32, u32)) -> io::Result<(Kind, ChildEnds)> {
-        let mut ends = [(); 3].map(|()| Stdio::null());
+        let mut ends = [(); 3].map(|()| null());
         let (mut input, mut outputs) = (None, Vec::new());
         if !self.stdin.is_empty() {
             let (reader, writer) = pipe(owner)?;

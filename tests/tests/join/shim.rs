@@ -1,6 +1,7 @@
 //! Cluster tests of the shim, with crun and with runc.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -69,7 +70,9 @@ fn check_shim(options: &[&str], runtime: &str) -> Result<()> {
     let sysctls = json!([{"name": "kernel.shm_rmid_forced", "value": "1"}]);
     let shared = json!({"shareProcessNamespace": true, "securityContext": {"sysctls": sysctls}});
     create(&master, "shared", sleeper.clone(), shared)?;
-    create(&master, "victim", sleeper, json!({}))?;
+    create(&master, "victim", sleeper.clone(), json!({}))?;
+    let stranger = json!({"securityContext": {"runAsUser": 4321}});
+    create(&master, "stranger", sleeper, stranger)?;
     let once = json!({"restartPolicy": "Never"});
     let limit = json!({"limits": {"memory": "32Mi"}});
     let hog = json!({"command": ["tail", "/dev/zero"], "resources": limit});
@@ -90,6 +93,14 @@ fn check_shim(options: &[&str], runtime: &str) -> Result<()> {
     ensure!(fs::write(format!("/proc/{sandbox}/root/new"), "").is_err());
     ensure!(status_line(&sandbox, "CapPrm:")? == "0000000000000000");
     ensure!(status_line(&sandbox, "Seccomp:")? == "2");
+
+    // Where crun would differ from runc.
+    wait_for_status(&master, "stranger", "ready", "true")?;
+    let script = "echo $HOME; cat /proc/self/oom_score_adj; grep -c '/dev/shm.*noexec' /proc/mounts
+        grep -c HOME=/ /proc/1/environ; test -c /dev/stdin";
+    let seen = master.kubectl(&["exec", "stranger", "--", "sh", "-c", script])?;
+    ensure!(seen.trim() == "/\n1000\n1\n1", "{seen}");
+    ensure!(fs::metadata("/dev/null")?.uid() != 4321);
 
     wait_for_status(&master, "hog", "state.terminated.reason", "OOMKilled")?;
     wait_for_status(&master, "typo", "state.terminated.message", "slep")?;
