@@ -251,6 +251,14 @@ pub trait Api: Send + Sync + 'static {
         )))
     }
 
+    /// The recent load of a pod, as the JSON of its kubelet. It names no other pod. It needs the
+    /// right to read the log of the container, and the in-process API of a master.
+    async fn pod_load(&self, _pod: (&str, &str), _container: &str) -> Result<Bytes, CallError> {
+        Err(CallError::Refused(ApiError::bad_request(
+            "this client connects to no kubelets",
+        )))
+    }
+
     /// Whether a pod accepts or refuses a TCP connection, on which nothing is sent. It needs the
     /// right to get `pods/proxy`, and the in-process API of a master.
     async fn accepts_connections(&self, _pod: (&str, &str), _port: u16) -> Result<bool, CallError> {

@@ -67,6 +67,15 @@ impl std::fmt::Debug for NodeChecks {
 
 #[async_trait]
 impl Diagnostics for NodeChecks {
+    /// The gateway's own port for metrics is on the loopback interface.
+    async fn metrics(&self) -> String {
+        let Some(applied) = self.gateway_ports.lock().clone() else {
+            return String::new();
+        };
+        let metrics = timeout(CHECK_TIME_MAX, applied.proxy.metrics());
+        metrics.await.unwrap_or_default()
+    }
+
     /// Beside the health report and the gateway's observations, `service-IP:PORT` is the error of
     /// a connection through this node's service proxy, or null.
     async fn part(&self, name: &str) -> Result<Value, ApiError> {

@@ -42,6 +42,11 @@ pub fn secret_text(secret: &SecretOrConfigMapView, key: &str) -> Option<String> 
     Some(String::from_utf8_lossy_owned(bytes))
 }
 
+/// The validity of the certificate in a Secret; `None` if it has none that can be read.
+pub fn validity(secret: &SecretOrConfigMapView) -> Option<Validity> {
+    Validity::from_pem(&secret_text(secret, "tls.crt")?).ok()
+}
+
 /// Joins a chain with the key of its first certificate. `CertifiedKey::from_der` would refuse
 /// certificates that only clients have to understand: of version 1, or with critical extensions.
 pub(crate) fn certified_key(

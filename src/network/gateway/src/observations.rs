@@ -1,6 +1,7 @@
 //! [`Observations`]: what a node's proxy has last answered, for `kontiki why`.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,49 @@ pub struct Observations {
     /// What is wrong with an Ingress now. Its Events also tell of earlier states.
     #[serde(default)]
     pub problems: Vec<ObservedProblem>,
+    /// The traffic to its backends in the last half hour, the newest first.
+    #[serde(default)]
+    pub traffic: Vec<TrafficSlot>,
+    /// The last endpoint to which a connection has failed.
+    #[serde(default)]
+    pub unreachable_endpoint: Option<SocketAddr>,
+}
+
+/// The bounds between the buckets of latencies.
+pub const LATENCY_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
+
+/// The requests to backends that have ended within [`TrafficSlot::LENGTH_MS`]. A latency lasts from
+/// the end of the request to the headers of the response, or until the proxy or its client gives up.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub struct TrafficSlot {
+    /// The time since its start.
+    pub age_ms: u64,
+    /// The number of requests in each bucket.
+    pub by_latency: [u32; LATENCY_BOUNDS_MS.len() + 1],
+    /// The sum of their latencies.
+    pub latency_sum_ms: u64,
+    /// Those with a status of 500 or above.
+    pub errors: u32,
+    /// Failed connections to endpoints, also if another one has then answered.
+    pub connect_failures: u32,
+}
+
+impl TrafficSlot {
+    /// The time that a slot covers.
+    pub const LENGTH_MS: u64 = 15_000;
+
+    /// The number of requests.
+    pub fn requests(&self) -> u64 {
+        self.slower_than(0)
+    }
+
+    /// The number of requests that have certainly taken at least this time.
+    pub fn slower_than(&self, latency_ms: u64) -> u64 {
+        let lower_bounds = std::iter::once(0).chain(LATENCY_BOUNDS_MS);
+        let slower = lower_bounds.zip(self.by_latency);
+        let slower = slower.filter(|(bound, _)| *bound >= latency_ms);
+        slower.map(|(_, count)| u64::from(count)).sum()
+    }
 }
 
 /// A part of an Ingress that has no effect.

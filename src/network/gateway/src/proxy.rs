@@ -41,6 +41,7 @@ mod send_timeout;
 mod server_tls;
 mod stats;
 // The byte stream types of connections, with or without TLS.
+mod traffic;
 mod transport;
 mod trusted_proxies;
 mod uptime;

@@ -21,6 +21,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_base::{Backoff, Tasks, error_chain};
 use kontiki_host::pid_file::Predecessor;
+use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -29,6 +30,7 @@ use crate::gateway::ConfigReceiver;
 use crate::observations::Observations;
 use crate::proxy::TrustedProxies;
 use crate::proxy::changes::{ProxyConfigChange, difference};
+use crate::proxy::control::ControlMessage;
 use process::{ProxyProcess, duplicate_listeners, pid_file};
 
 /// The running executable, even if its file has been replaced.
@@ -110,6 +112,7 @@ pub struct GatewayProxy {
 enum SupervisorRequest {
     Apply(ConfigUpdate, oneshot::Sender<BTreeSet<SocketPort>>),
     Observe(String, oneshot::Sender<Observations>),
+    Metrics(oneshot::Sender<String>),
 }
 
 impl GatewayProxy {
@@ -151,6 +154,13 @@ impl GatewayProxy {
             .send(SupervisorRequest::Observe(source, reply))
             .await;
         observations.await.unwrap_or_default()
+    }
+
+    /// The metrics of the process as OpenMetrics text; empty if none runs.
+    pub async fn metrics(&self) -> String {
+        let (reply, text) = oneshot::channel();
+        let _ = self.requests.send(SupervisorRequest::Metrics(reply)).await;
+        text.await.unwrap_or_default()
     }
 
     /// Kills the proxy process of a run directory.
@@ -228,18 +238,24 @@ impl Supervisor {
         match request {
             SupervisorRequest::Apply(config, reply) => drop(reply.send(self.apply(config))),
             SupervisorRequest::Observe(source, reply) => {
-                let Some(process) = &mut self.process else {
-                    return;
-                };
-                match kontiki_base::run_cpu_bound(|| process.observe(source)) {
-                    Ok(observations) => drop(reply.send(observations)),
-                    Err(error) => {
-                        let error = error_chain(&error);
-                        tracing::warn!(error, "the gateway process does not answer, restarting it");
-                        process.kill();
-                        self.schedule_restart();
-                    }
-                }
+                self.ask(&ControlMessage::Observe(source), reply);
+            }
+            SupervisorRequest::Metrics(reply) => self.ask(&ControlMessage::Metrics, reply),
+        }
+    }
+
+    /// Passes on the answer of the process, if one runs.
+    fn ask<T: DeserializeOwned>(&mut self, question: &ControlMessage, reply: oneshot::Sender<T>) {
+        let Some(process) = &mut self.process else {
+            return;
+        };
+        match kontiki_base::run_cpu_bound(|| process.ask(question)) {
+            Ok(answer) => drop(reply.send(answer)),
+            Err(error) => {
+                let error = error_chain(&error);
+                tracing::warn!(error, "the gateway process does not answer, restarting it");
+                process.kill();
+                self.schedule_restart();
             }
         }
     }

@@ -172,4 +172,10 @@ pub trait Diagnostics: std::fmt::Debug + Send + Sync {
     /// # Errors
     /// There is no such part.
     async fn part(&self, name: &str) -> Result<kontiki_json::Value, kontiki_api::ApiError>;
+
+    /// The metrics of the node's other processes, which `/metrics` includes: OpenMetrics text, or
+    /// nothing.
+    async fn metrics(&self) -> String {
+        String::new()
+    }
 }

@@ -33,6 +33,7 @@ mod fault_tests; // A whole kubelet under random faults.
 mod generated;
 mod grpc_server;
 pub mod images;
+pub mod load;
 pub mod metrics;
 pub mod node;
 mod plugin_watcher;

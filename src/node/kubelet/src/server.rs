@@ -4,8 +4,8 @@
 //! works as soon as it starts.
 //!
 //! Paths: `/healthz`, `/pods`, `/runningpods/`, `/configz`, `/metrics`, `/metrics/resource`,
-//! `/metrics/cadvisor`, `/metrics/probes`, `/stats/summary`, `/stats/history`, `/logs/`,
-//! `/diagnostics/{part}`, `/volume-jobs/v1`,
+//! `/metrics/cadvisor`, `/metrics/probes`, `/stats/summary`, `/stats/history`, `/stats/load`,
+//! `/stats/load/{namespace}/{pod}`, `/logs/`, `/diagnostics/{part}`, `/volume-jobs/v1`,
 //! `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1)
 //! and `/portForward/{namespace}/{pod}`. Authorization is delegated to the API server ([`access`]).
 //! Only [`kontiki_fencing::WITNESS_PATH`] is open to all.
@@ -48,6 +48,7 @@ mod configz;
 mod container_logs;
 mod containers;
 mod cpu_rates;
+mod load_history;
 mod node_logs;
 // The client of a TLS connection, as its certificate identifies it.
 mod peer;
@@ -125,6 +126,7 @@ struct ServerState {
     request_counter: Family<KubeletRequestLabels, Counter>,
     stream_permits: Arc<Semaphore>,
     usage_history: usage_history::UsageHistory,
+    load_history: Arc<load_history::LoadHistory>,
     diagnostics: Option<Arc<dyn Diagnostics>>,
     volume_jobs: Option<Arc<VolumeJobs>>,
     witness: Option<Arc<kontiki_fencing::Witness>>,
@@ -149,6 +151,12 @@ pub async fn serve(
         Arc::make_mut(&mut tls).alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     }
     let state = Arc::new(ServerState {
+        load_history: load_history::LoadHistory::start(
+            sources.pods.clone(),
+            sources.cgroups.clone(),
+            config.settings.cgroup_prefix(),
+            tasks,
+        ),
         node_name: config.node_name.clone(),
         access: AccessControl::new(&config.node_name, api, Arc::new(SystemClock)),
         stats_sources: StatsSources {

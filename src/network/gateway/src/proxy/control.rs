@@ -16,7 +16,6 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use super::changes::ProxyConfigChange;
-use crate::observations::Observations;
 
 /// The longest line: a virtual host with some 100,000 routes.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 20;
@@ -37,6 +36,8 @@ pub(crate) enum ControlMessage {
     ServeMetrics,
     /// Asks for the observations of a source of routes. The process answers with a line of JSON.
     Observe(String),
+    /// Asks for the text of the metrics. The process answers with a line of JSON.
+    Metrics,
 }
 
 /// Sends a message, and a socket with it.
@@ -145,9 +146,9 @@ impl ControlReceiver {
         Ok(count)
     }
 
-    /// Answers [`ControlMessage::Observe`].
-    pub(crate) fn answer(&mut self, observations: &Observations) -> Result<()> {
-        let mut line = serde_json::to_vec(observations)?;
+    /// Answers [`ControlMessage::Observe`] or [`ControlMessage::Metrics`].
+    pub(crate) fn answer(&mut self, answer: &impl Serialize) -> Result<()> {
+        let mut line = serde_json::to_vec(answer)?;
         line.push(b'\n');
         self.connection.write_all(&line)
     }

@@ -267,7 +267,15 @@ impl RoutedRequest<'_> {
             timeout: self.route.backend_timeout,
         };
         let endpoints = target.backend.endpoints();
-        let sent = send(&endpoints, head, body, host, policy, &self.shared.tasks).await;
+        record.begin_backend_wait(match &body {
+            BackendRequestBody::Buffered(_) => None,
+            BackendRequestBody::Stream(stream) => Some(stream.last_chunk_ms()),
+        });
+        let stats = &self.shared.stats;
+        let tasks = &self.shared.tasks;
+        let source = &self.route.route_object_stats;
+        let count_failure = |endpoint| stats.count_connect_failure(source, endpoint);
+        let sent = send(&endpoints, head, body, host, policy, tasks, count_failure).await;
         let (received, cookie) = sent.map_err(|(status, reason)| {
             record.set_own_error(&reason);
             status
@@ -334,7 +342,8 @@ impl RoutedRequest<'_> {
                 let copy = async {
                     let body = BackendRequestBody::Buffered(body);
                     let policy = RetryPolicy::default();
-                    let sent = send(&backend.endpoints(), head, body, host, policy, &tasks).await;
+                    let endpoints = backend.endpoints();
+                    let sent = send(&endpoints, head, body, host, policy, &tasks, drop).await;
                     let Ok((received, _)) = sent else { return };
                     let mut response = received.into_body();
                     while let Some(Ok(_)) = poll_fn(|cx| response.poll_frame(cx)).await {}

@@ -193,6 +193,7 @@ fn receive_changes(
                 receiver.confirm_commit()?;
             }
             ControlMessage::Observe(source) => receiver.answer(&proxy.observations(&source))?,
+            ControlMessage::Metrics => receiver.answer(&proxy.metrics().encode())?,
             ControlMessage::IdleTimeout(timeout) => proxy.set_client_idle_timeout(timeout),
             ControlMessage::ServeMetrics => {
                 let socket = receiver

@@ -149,6 +149,7 @@ pub(crate) async fn send(
     host: HeaderValue,
     policy: RetryPolicy<'_>,
     tasks: &Tasks,
+    on_connect_failure: impl Fn(SocketAddr),
 ) -> Result<(Response<ForwardedBody>, Option<HeaderValue>), (StatusCode, String)> {
     let is_grpc = head
         .headers
@@ -220,6 +221,9 @@ pub(crate) async fn send(
             }
             Err(failure) => failure,
         };
+        if matches!(failure, SendFailure::Connect(_)) {
+            on_connect_failure(address);
+        }
         let status = failure.status();
         let give_up = || (status, format!("{address}: {failure}"));
         if status.is_client_error() {

@@ -4,9 +4,9 @@
 use std::collections::{HashMap, VecDeque};
 use std::io::{BufWriter, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use http::HeaderMap;
@@ -21,12 +21,17 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use serde::Serialize;
 
 use super::limits::ACCESS_LOG_QUEUED_LINES_MAX;
-use crate::observations::{Observations, ObservedResponse, UnmatchedRequest};
+use super::traffic::RecentTraffic;
+use super::uptime::uptime_ms;
+use crate::observations::{LATENCY_BOUNDS_MS, Observations, ObservedResponse, UnmatchedRequest};
 
 /// The status that is recorded when a client disconnects before the response, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
 /// The source label of requests that match no route.
 const NO_ROUTE: &str = "none";
+/// So many sources have metrics of their backends; further ones share [`OTHER_SOURCES`].
+const BACKEND_METRICS_MAX: usize = 1000;
+const OTHER_SOURCES: &str = "other";
 /// So many requests without a route are remembered; a further one replaces the oldest.
 const UNMATCHED_MAX: usize = 32;
 /// Longer hosts and paths are remembered only in part.
@@ -38,6 +43,11 @@ struct GatewayRequestLabels {
     code: u16,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct GatewayBackendLabels {
+    source: String,
+}
+
 /// The metrics of the proxy.
 #[derive(Debug)]
 pub(crate) struct GatewayStats {
@@ -45,6 +55,10 @@ pub(crate) struct GatewayStats {
     pub(crate) connections: Gauge,
     requests: Family<GatewayRequestLabels, Counter>,
     duration_seconds: Histogram,
+    backend_seconds: Family<GatewayBackendLabels, Histogram>,
+    connect_failures: Family<GatewayBackendLabels, Counter>,
+    /// The sources that have series of their own in those two.
+    backend_metrics_count: Mutex<usize>,
     dropped_log_lines: Counter,
     log: Option<SyncSender<String>>,
     sources: Mutex<HashMap<String, Arc<RouteObjectStats>>>,
@@ -59,6 +73,19 @@ pub(crate) struct GatewayStats {
 pub(crate) struct RouteObjectStats {
     name: String,
     by_code: RwLock<Vec<StatusStats>>,
+    /// Set by its first request to a backend.
+    backends: OnceLock<Box<BackendStats>>,
+}
+
+/// The counters of the backends of a source.
+#[derive(Debug)]
+struct BackendStats {
+    /// `None` if the series are shared.
+    own_labels: Option<GatewayBackendLabels>,
+    seconds: Histogram,
+    connect_failures: Counter,
+    traffic: Mutex<RecentTraffic>,
+    unreachable_endpoint: Mutex<Option<SocketAddr>>,
 }
 
 /// The responses with one status code.
@@ -77,6 +104,7 @@ impl RouteObjectStats {
         Arc::new(RouteObjectStats {
             name: name.to_owned(),
             by_code: RwLock::default(),
+            backends: OnceLock::new(),
         })
     }
 }
@@ -102,6 +130,19 @@ impl GatewayStats {
                 "Time from the headers of a request to the end of its response.",
                 seconds,
             ),
+            backend_seconds: metrics.register(
+                "kontiki_gateway_backend_duration_seconds",
+                "Time from the end of a request to the headers of its backend's response, by route.",
+                Family::new_with_constructor(|| {
+                    Histogram::new(LATENCY_BOUNDS_MS.map(|ms| ms as f64 / 1000.0))
+                }),
+            ),
+            connect_failures: metrics.register(
+                "kontiki_gateway_backend_connect_failures",
+                "Failed connections to endpoints, by route.",
+                Family::default(),
+            ),
+            backend_metrics_count: Mutex::default(),
             dropped_log_lines: metrics.register(
                 "kontiki_gateway_access_log_lost",
                 "Requests that were not logged, because the log was not read in time.",
@@ -136,6 +177,11 @@ impl GatewayStats {
                 for status in &*source.by_code.read() {
                     self.requests.remove(&self.labels(source, status.code));
                 }
+                if let Some(labels) = source.backends.get().and_then(|b| b.own_labels.as_ref()) {
+                    self.backend_seconds.remove(labels);
+                    self.connect_failures.remove(labels);
+                    *self.backend_metrics_count.lock() -= 1;
+                }
             }
             is_used
         });
@@ -146,6 +192,34 @@ impl GatewayStats {
             source: source.name.clone(),
             code,
         }
+    }
+
+    fn backends<'a>(&self, source: &'a RouteObjectStats) -> &'a BackendStats {
+        source.backends.get_or_init(|| {
+            let mut count = self.backend_metrics_count.lock();
+            let has_own = *count < BACKEND_METRICS_MAX;
+            *count += usize::from(has_own);
+            let labels = GatewayBackendLabels {
+                source: if has_own { &source.name } else { OTHER_SOURCES }.to_owned(),
+            };
+            let seconds = self.backend_seconds.get_or_create(&labels).clone();
+            let connect_failures = self.connect_failures.get_or_create(&labels).clone();
+            Box::new(BackendStats {
+                own_labels: has_own.then_some(labels),
+                seconds,
+                connect_failures,
+                traffic: Mutex::default(),
+                unreachable_endpoint: Mutex::default(),
+            })
+        })
+    }
+
+    pub(crate) fn count_connect_failure(&self, source: &RouteObjectStats, endpoint: SocketAddr) {
+        let backends = self.backends(source);
+        backends.connect_failures.inc();
+        *backends.unreachable_endpoint.lock() = Some(endpoint);
+        let now_ms = self.since_start_ms(Instant::now());
+        backends.traffic.lock().count_connect_failure(now_ms);
     }
 
     fn since_start_ms(&self, time: Instant) -> u64 {
@@ -202,6 +276,10 @@ impl GatewayStats {
         let mut seen = Observations::default();
         let source = self.sources.lock().get(source).cloned();
         if let Some(source) = source {
+            if let Some(backends) = source.backends.get() {
+                seen.traffic = backends.traffic.lock().slots(now_ms);
+                seen.unreachable_endpoint = *backends.unreachable_endpoint.lock();
+            }
             seen.responses
                 .extend(source.by_code.read().iter().map(|status| ObservedResponse {
                     status: status.code,
@@ -278,6 +356,9 @@ pub(crate) struct RequestRecord {
     /// `None` until the request has matched a route.
     source: Option<Arc<RouteObjectStats>>,
     started: Instant,
+    /// While a backend has the request: since when, and the time of the last chunk of a body that
+    /// the client is still sending.
+    backend_wait: Option<(Instant, Option<Arc<AtomicU64>>)>,
     status: u16,
     /// Why the proxy has answered by itself, if it has.
     own_error: Option<String>,
@@ -315,6 +396,7 @@ impl RequestRecord {
             stats: stats.clone(),
             source: None,
             started: Instant::now(),
+            backend_wait: None,
             status: CLIENT_CLOSED_REQUEST,
             own_error: None,
             bytes_sent: 0,
@@ -344,8 +426,34 @@ impl RequestRecord {
         }
     }
 
+    pub(crate) fn begin_backend_wait(&mut self, last_chunk_ms: Option<Arc<AtomicU64>>) {
+        self.backend_wait = Some((Instant::now(), last_chunk_ms));
+    }
+
+    /// A long response, or a slow upload, does not count as the latency of the backend.
+    fn end_backend_wait(&mut self) {
+        let (Some((since, last_chunk_ms)), Some(source)) = (self.backend_wait.take(), &self.source)
+        else {
+            return;
+        };
+        let now = Instant::now();
+        let since_last_chunk = last_chunk_ms.map_or(Duration::MAX, |last| {
+            Duration::from_millis(uptime_ms().saturating_sub(last.load(Ordering::Relaxed)))
+        });
+        let latency = (now - since).min(since_last_chunk);
+        let backends = self.stats.backends(source);
+        backends.seconds.observe(latency.as_secs_f64());
+        let is_error = self.status >= http::StatusCode::INTERNAL_SERVER_ERROR.as_u16();
+        let now_ms = self.stats.since_start_ms(now);
+        backends
+            .traffic
+            .lock()
+            .count_request(now_ms, latency, is_error);
+    }
+
     pub(crate) fn set_status(&mut self, status: http::StatusCode) {
         self.status = status.as_u16();
+        self.end_backend_wait();
     }
 
     /// Records that the proxy answers by itself. The first reason stays.
@@ -360,6 +468,7 @@ impl RequestRecord {
 
 impl Drop for RequestRecord {
     fn drop(&mut self) {
+        self.end_backend_wait();
         let elapsed = self.started.elapsed();
         let source = self.source.as_ref().unwrap_or(&self.stats.no_route);
         let end = self.started + elapsed;
@@ -377,5 +486,36 @@ impl Drop for RequestRecord {
         if text.is_ok_and(|text| log.try_send(text).is_err()) {
             self.stats.dropped_log_lines.inc();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_series_of_backends_are_bounded_and_go_with_their_routes() {
+        let stats = GatewayStats::new(None);
+        let fail = |index: usize| {
+            let source = stats.for_route_object(&format!("Ingress n/{index}"));
+            stats.count_connect_failure(&source, ([192, 0, 2, 1], 80).into());
+            source
+        };
+        let series = || {
+            let text = stats.metrics.encode();
+            let prefix = "kontiki_gateway_backend_connect_failures_total";
+            Vec::from_iter(
+                text.lines()
+                    .filter_map(|l| l.strip_prefix(prefix))
+                    .map(str::to_owned),
+            )
+        };
+        let sources = Vec::from_iter((0..BACKEND_METRICS_MAX + 3).map(fail));
+        assert_eq!(series().len(), BACKEND_METRICS_MAX + 1);
+        drop(sources);
+        stats.remove_unused();
+        assert_eq!(series(), [r#"{source="other"} 3"#]);
+        fail(0);
+        assert!(series().contains(&r#"{source="Ingress n/0"} 1"#.to_owned()));
     }
 }

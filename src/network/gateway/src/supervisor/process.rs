@@ -16,18 +16,17 @@ use kontiki_base::error_chain;
 use kontiki_host::pid_file::{PidFile, Predecessor};
 use rustix::net::{SocketType, sockopt};
 use rustix::process::{Pid, Signal};
+use serde::de::DeserializeOwned;
 use tokio::process::{Child, Command};
 
 use super::sockets::bind_metrics;
 use super::{GatewayProxyOptions, PROC_SELF_EXE};
 use crate::config::SocketPort;
-use crate::observations::Observations;
 use crate::proxy::changes::ProxyConfigChange;
 use crate::proxy::control::{self, ControlMessage};
 
 /// How long the process may take to confirm a configuration.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
-const OBSERVATIONS_BYTES_MAX: u64 = 1 << 20;
 
 /// A running proxy.
 pub(super) struct ProxyProcess {
@@ -119,12 +118,13 @@ impl ProxyProcess {
         self.connection.read_exact(&mut [0])
     }
 
-    /// Asks what the process has seen of a source of routes. After an error, the connection may
-    /// still deliver the answer, and is of no further use.
-    pub(super) fn observe(&self, source: String) -> Result<Observations> {
-        control::send(&self.connection, &ControlMessage::Observe(source), None)?;
+    /// Asks what the process has seen of a source of routes, or for its metrics. After an error,
+    /// the connection may still deliver the answer, and is of no further use.
+    pub(super) fn ask<T: DeserializeOwned>(&self, question: &ControlMessage) -> Result<T> {
+        control::send(&self.connection, question, None)?;
         let mut line = String::new();
-        BufReader::new((&self.connection).take(OBSERVATIONS_BYTES_MAX)).read_line(&mut line)?;
+        let answer = (&self.connection).take(control::LINE_BYTES_MAX as u64);
+        BufReader::new(answer).read_line(&mut line)?;
         Ok(serde_json::from_str(&line)?)
     }
 

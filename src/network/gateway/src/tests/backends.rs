@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::config::{EndpointAffinity, GatewayBackend, HttpRoute, ListenerProtocol};
+use crate::observations::TrafficSlot;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 
@@ -88,6 +89,30 @@ async fn requests_are_retried_only_where_that_is_safe() {
     // The endpoint may already have processed the request.
     gateway.set_routes_and_web_backend(vec![retried], backend_with_endpoints(&[resets]));
     assert_eq!(status_code(&gateway.exchange(POST).await), "502");
+}
+
+#[tokio::test]
+async fn a_route_has_the_latency_and_the_errors_of_its_backends() {
+    let gateway = ProxyUnderTest::start(ListenerProtocol::Http);
+    let route = HttpRoute {
+        source: "Ingress shop/web".into(),
+        request_timeout: Some(Duration::from_millis(300)),
+        ..route()
+    };
+    let closed = closed_port();
+    let hangs = fixed_response_server(None).await;
+    for endpoint in [hangs, closed] {
+        let backend = backend_with_endpoints(&[endpoint]);
+        gateway.set_routes_and_web_backend(vec![route.clone()], backend);
+        gateway.exchange(GET).await;
+    }
+    let seen = gateway.proxy.observations(&route.source);
+    let sum = |count: fn(&TrafficSlot) -> u64| seen.traffic.iter().map(count).sum::<u64>();
+    assert_eq!(sum(TrafficSlot::requests), 2);
+    assert_eq!(sum(|slot| slot.errors.into()), 2);
+    assert_eq!(sum(|slot| slot.connect_failures.into()), 1);
+    assert!(sum(|slot| slot.slower_than(100)) >= 1, "{seen:?}");
+    assert_eq!(seen.unreachable_endpoint, Some(closed));
 }
 
 #[tokio::test]

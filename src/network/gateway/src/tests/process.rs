@@ -95,6 +95,10 @@ async fn the_process_is_replaced_without_a_failed_request() {
     );
     assert_eq!(status_code(&exchange(address, GET).await), "200");
 
+    let metrics = proxy.metrics().await;
+    let latencies = "kontiki_gateway_backend_duration_seconds_count{source=\"\"} 1\n";
+    assert!(metrics.contains(latencies), "{metrics}");
+
     let mut idle = TcpStream::connect(address).await.expect("connected");
     let request = GET.replace("connection: close\r\n", "");
     idle.write_all(request.as_bytes()).await.expect("sent");

@@ -54,6 +54,9 @@ enum KubeletRoute<'a> {
     NodeLogs(&'a str),
     Summary,
     UsageHistory,
+    NodeLoad,
+    /// With the pod's namespace and name.
+    PodLoad(&'a str, &'a str),
     Diagnostics(&'a str),
     VolumeJobs,
     ContainerLogs(ContainerRef<'a>),
@@ -92,6 +95,8 @@ impl<'a> KubeletRoute<'a> {
             }
             ("stats", ["summary"]) => KubeletRoute::Summary,
             ("stats", ["history"]) => KubeletRoute::UsageHistory,
+            ("stats", ["load"]) => KubeletRoute::NodeLoad,
+            ("stats", ["load", namespace, pod]) => KubeletRoute::PodLoad(namespace, pod),
             ("diagnostics", [part]) => KubeletRoute::Diagnostics(part),
             _ if path == protocol::PATH => KubeletRoute::VolumeJobs,
             ("containerLogs", [_, _, _]) => KubeletRoute::ContainerLogs(container_ref(true)?),
@@ -115,7 +120,10 @@ impl<'a> KubeletRoute<'a> {
             | KubeletRoute::ProbeMetrics => "metrics",
             KubeletRoute::Configuration => "configz",
             KubeletRoute::NodeLogs(_) => "logs",
-            KubeletRoute::Summary | KubeletRoute::UsageHistory => "stats",
+            KubeletRoute::Summary
+            | KubeletRoute::UsageHistory
+            | KubeletRoute::NodeLoad
+            | KubeletRoute::PodLoad(..) => "stats",
             KubeletRoute::Diagnostics(_) => "diagnostics",
             KubeletRoute::VolumeJobs => "volume-jobs",
             KubeletRoute::ContainerLogs(_) => "containerLogs",
@@ -181,6 +189,14 @@ pub(super) async fn handle(
     response
 }
 
+/// Joins two texts of OpenMetrics, of which the second may be empty.
+fn join_metrics(first: String, second: &str) -> String {
+    match first.strip_suffix("# EOF\n") {
+        Some(families) if !second.is_empty() => [families, second].concat(),
+        _ => first,
+    }
+}
+
 async fn dispatch(
     state: &Arc<ServerState>,
     route: KubeletRoute<'_>,
@@ -193,7 +209,14 @@ async fn dispatch(
             response::json(&stats::pod_list(&state.pods.list().unwrap_or_default()))
         }
         KubeletRoute::RunningPods => response::json(&stats::running_pods(&state.runtime).await?),
-        KubeletRoute::Metrics => response::text(metrics::CONTENT_TYPE, state.metrics.encode()),
+        KubeletRoute::Metrics => {
+            let others = match &state.diagnostics {
+                Some(diagnostics) => diagnostics.metrics().await,
+                None => String::new(),
+            };
+            let text = join_metrics(state.metrics.encode(), &others);
+            response::text(metrics::CONTENT_TYPE, text)
+        }
         KubeletRoute::ResourceMetrics => {
             let groups = state.stats_sources.sample_cgroups(&state.runtime).await?;
             let text = resource_metrics::encode(&groups, &SystemUsage::of_node());
@@ -216,6 +239,13 @@ async fn dispatch(
             response::json(&Value::serialized(&Box::pin(summary).await?))
         }
         KubeletRoute::UsageHistory => response::json(&state.usage_history.samples()),
+        KubeletRoute::NodeLoad => {
+            response::json(&Value::serialized(&state.load_history.of_node().await))
+        }
+        KubeletRoute::PodLoad(namespace, pod) => {
+            let load = state.load_history.of_pod(namespace, pod).await?;
+            response::json(&Value::serialized(&load))
+        }
         KubeletRoute::Diagnostics(part) => {
             let missing = || ApiError::new(Reason::NotFound, "this kubelet has no diagnostics");
             let diagnostics = state.diagnostics.as_ref().ok_or_else(missing)?;
@@ -241,6 +271,13 @@ async fn dispatch(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn joined_metrics_end_once() {
+        let own = || "a 1\n# EOF\n".to_owned();
+        assert_eq!(join_metrics(own(), "b 2\n# EOF\n"), "a 1\nb 2\n# EOF\n");
+        assert_eq!(join_metrics(own(), ""), own());
+    }
 
     #[test]
     fn paths_name_pods_and_containers() {
