@@ -225,6 +225,84 @@ fn a_fault_goes_when_its_remedy_is_applied() -> Result<()> {
 }
 
 #[test]
+fn what_is_slow_or_stale_is_traced_to_its_change() -> Result<()> {
+    const WORK: &str = "i=0; while [ $i -lt 50000 ]; do i=$((i+1)); done";
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
+    apply_all(&admin, include_str!("shop.yaml"))?;
+    let worker = lab.lab().init_pid_on_host("worker-1")?.to_string();
+    wait::until("the metrics of the route", DEADLINE, || {
+        let request = [
+            "-t",
+            &worker,
+            "-n",
+            "curl",
+            "-sf",
+            "--noproxy",
+            "*",
+            "127.0.0.1",
+        ];
+        process::run("nsenter", &request)?;
+        let metrics = admin.kubectl("get --raw /api/v1/nodes/worker-1/proxy/metrics")?;
+        let series =
+            "kontiki_gateway_backend_duration_seconds_count{source=\"Ingress default/web\"}";
+        ensure!(metrics.contains(series), "{metrics}");
+        Ok(())
+    })?;
+    wait_for(&lab, "why ingress/web", 0, "If an application still fails")?;
+
+    // A change within the second of a container's start is not seen.
+    let mut attempt = 0;
+    wait::until("a stale pod", DEADLINE, || {
+        attempt += 1;
+        let patch = format!(r#"{{"stringData":{{"password":"{attempt}"}}}}"#);
+        admin.kubectl(&format!("patch secret db -p {patch}"))?;
+        let (_, answer) = run(&lab, "why ingress/web")?;
+        ensure!(
+            answer.contains("changed the key password of the Secret db"),
+            "{answer}"
+        );
+        Ok(())
+    })?;
+
+    admin.kubectl("set resources deployment/web --limits cpu=30m")?;
+    let viewer = lab.path().join("viewer").display().to_string();
+    let kubeconfig = admin.kontiki("kubeconfig create viewer --role view -n default")?;
+    std::fs::write(&viewer, kubeconfig)?;
+    wait::until("throttling, for a tenant", DEADLINE, || {
+        let kubeconfig = format!("--kubeconfig={}", admin.kubeconfig().display());
+        let work = [
+            &*kubeconfig,
+            "exec",
+            "deployment/web",
+            "--",
+            "sh",
+            "-c",
+            WORK,
+        ];
+        process::run("kubectl", &work)?;
+        let question = ["why", "service/web", "--kubeconfig", &viewer];
+        let answer = process::output(&lab.program().to_string_lossy(), &question)?;
+        let answer = String::from_utf8_lossy(&answer.stdout);
+        for text in [
+            "Cause: slow since",
+            "lowered the CPU limit of the Deployment web from 1 to 30m",
+            "`kontiki undo deployment/web -n default`",
+            "not checked: whether the pods have the present values",
+        ] {
+            ensure!(answer.contains(text), "expected {text:?}: {answer}");
+        }
+        Ok(())
+    })?;
+    admin.kontiki("undo deployment/web -n default --yes")?;
+    wait_for(&lab, "why ingress/web", 0, "No fault")?;
+
+    admin.kubectl("set resources deployment/web --limits memory=512m")?;
+    wait_for(&lab, "why deployment/web", 3, "Write 512Mi")
+}
+
+#[test]
 fn a_support_bundle_has_no_canary_and_does_not_grow_with_the_secrets() -> Result<()> {
     let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
     let admin = Administrator::new(&lab)?;

@@ -78,6 +78,9 @@ counters! {
         read_bytes,
         /// Bytes written.
         written_bytes,
+        /// What its processes have read from disks, or written to files on them; only with cgroup
+        /// v1, where newer kernels count the four above only on a device that has had a limit.
+        process_io_bytes,
     }
     /// The counters of the machine.
     NodeCounters {
@@ -98,6 +101,13 @@ counters! {
         wait_ms,
         /// The time in which any was in flight.
         busy_ms,
+    }
+}
+
+impl ContainerCounters {
+    /// Whether it has read or written.
+    pub fn has_io(&self) -> bool {
+        self.reads + self.writes + self.process_io_bytes > 0
     }
 }
 

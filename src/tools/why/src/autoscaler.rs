@@ -6,6 +6,7 @@ use kontiki_model::autoscaling_v2::HorizontalPodAutoscaler;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::Object;
+use crate::suspects::{Edit, Suspect};
 use crate::workload;
 
 pub(crate) async fn explain(inquiry: &mut Inquiry, autoscaler: &Object) -> Outcome {
@@ -52,20 +53,44 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, autoscaler: &Object) -> Outco
         };
         return Err(Finding::cause(&c.message, remedy));
     }
-    match find("ScalingLimited", ConditionStatus::True) {
-        Some(c) if c.reason == "TooManyReplicas" => Err(Finding::cause(
-            format!(
-                "its metrics call for more than its maximum of {} replicas",
-                hpa.spec().max_replicas().get()
-            ),
-            format!(
-                "Raise spec.maxReplicas with `kubectl edit hpa {}`.",
-                inquiry::arguments(metadata)
-            ),
-        )),
-        _ if autoscaler.conditions.is_empty() => {
-            Err(Finding::waiting("its controller has not looked at it yet"))
-        }
-        _ => Ok(()),
+    check_maximum(autoscaler)?;
+    match autoscaler.conditions.is_empty() {
+        true => Err(Finding::waiting("its controller has not looked at it yet")),
+        false => Ok(()),
     }
+}
+
+pub(crate) async fn list(inquiry: &Inquiry, namespace: &str) -> Outcome<Vec<Object>> {
+    let resource = catalogue::by_name("autoscaling", "v2", "horizontalpodautoscalers");
+    let resource = resource.expect("it is in the catalogue");
+    inquiry.list(resource, namespace, "").await
+}
+
+pub(crate) fn scales(autoscaler: &Object, kind: &str, name: &str) -> bool {
+    let spec = autoscaler.read::<HorizontalPodAutoscaler>().spec();
+    let target = spec.scale_target_ref();
+    target.kind().get() == kind && target.name().get() == name
+}
+
+pub(crate) fn check_maximum(autoscaler: &Object) -> Outcome {
+    let metadata = &autoscaler.metadata;
+    let limited = conditions::find(&autoscaler.conditions, "ScalingLimited");
+    if !limited.is_some_and(|c| c.status == ConditionStatus::True && c.reason == "TooManyReplicas")
+    {
+        return Ok(());
+    }
+    let spec = autoscaler.read::<HorizontalPodAutoscaler>().spec();
+    let maximum = Suspect::object("HorizontalPodAutoscaler", metadata, &["spec.maxReplicas"]);
+    let finding = Finding::cause(
+        format!(
+            "the metrics of the HorizontalPodAutoscaler {} call for more than its maximum of {} replicas",
+            metadata.name,
+            spec.max_replicas().get()
+        ),
+        format!(
+            "Raise spec.maxReplicas with `kubectl edit hpa {}`.",
+            inquiry::arguments(metadata)
+        ),
+    );
+    Err(finding.slow().suspecting([maximum.with(Edit::Lowered)]))
 }

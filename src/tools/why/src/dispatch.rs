@@ -6,7 +6,9 @@ use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_networkpolicy::views::PodView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
-use crate::{autoscaler, kinds, node, pod, route, service, storage, workload};
+use crate::{
+    autoscaler, certificates, degradation, kinds, node, pod, route, service, storage, workload,
+};
 
 /// Explains a Service or a pod as the pod `client` sees it.
 pub(crate) async fn explain_from(
@@ -51,13 +53,22 @@ pub(crate) async fn explain(
                     "its volume is created when its pod has a node",
                 ));
             }
-            crate::volume_copies::check(inquiry, &claim).await
+            storage::add_running_users(inquiry, &claim).await;
+            let copies = crate::volume_copies::check(inquiry, &claim).await;
+            copies.map_err(Finding::at_risk)
         }
         "PersistentVolume" => storage::explain_volume(inquiry, &inquiry::view(object)?),
         "Node" => {
             let node = inquiry::view(object)?;
             let reported = node::explain(inquiry, &node, true);
-            node::confirm(inquiry, &node.metadata.name, node.is_ready(), reported).await
+            node::confirm(inquiry, &node.metadata.name, node.is_ready(), reported).await?;
+            degradation::explain_node(inquiry, &node.metadata.name).await
+        }
+        "Gateway" => {
+            let gateway = inquiry::view(object)?;
+            let reported = kinds::explain_conditions(inquiry, resource.kind, &gateway);
+            certificates::check_listeners(inquiry, &gateway, |_| true).await?;
+            reported
         }
         "Machine" => {
             let machine = inquiry::view(object)?;

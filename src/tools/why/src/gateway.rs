@@ -4,7 +4,8 @@ use kontiki_api::ObjectMeta;
 use kontiki_gateway::ingress::restrictions::REFUSED_REASON;
 use kontiki_gateway::observations::{Observations, ObservedProblem, ObservedResponse};
 
-use crate::inquiry::{Finding, Inquiry, Outcome};
+use crate::inquiry::{Finding, Inquiry, Outcome, RouteTraffic, Symptom};
+use crate::suspects::Suspect;
 
 /// Older requests say nothing about the present.
 const RECENT_MS: u64 = 5 * 60_000;
@@ -31,8 +32,15 @@ pub(crate) async fn explain(
         all.responses.extend(seen.responses);
         all.unmatched.extend(seen.unmatched);
         all.problems.extend(seen.problems);
+        all.traffic.extend(seen.traffic);
+        all.unreachable_endpoint = all.unreachable_endpoint.or(seen.unreachable_endpoint);
     }
-    judge(all, hosts, &mut inquiry.notes).map(|()| has_answer)
+    inquiry.routes.push(RouteTraffic {
+        chain: inquiry.chain.clone(),
+        slots: std::mem::take(&mut all.traffic),
+        unreachable_endpoint: all.unreachable_endpoint,
+    });
+    judge(all, (kind, route), hosts, &mut inquiry.notes).map(|()| has_answer)
 }
 
 /// The finding for a restriction that the gateway does not enforce.
@@ -43,7 +51,34 @@ pub(crate) fn refusal(message: &str) -> Finding {
     )
 }
 
-fn judge(mut seen: Observations, hosts: &[&str], notes: &mut Vec<String>) -> Outcome {
+/// Adds what may lie behind a response to its finding.
+fn trace(
+    finding: Finding,
+    response: &ObservedResponse,
+    (kind, route): (&str, &ObjectMeta),
+) -> Finding {
+    let (annotation, symptom) = match (response.own_error.is_some(), response.status) {
+        (true, 413) => (Some("proxy-body-size"), None),
+        (true, 502) => (Some("backend-protocol"), None),
+        (true, 504) => (Some("proxy-read-timeout"), Some(Symptom::Slowness)),
+        (false, CLIENT_CLOSED | 504) => (None, Some(Symptom::Slowness)),
+        (true, 503) | (false, 500..) => (None, Some(Symptom::Errors)),
+        _ => (None, None),
+    };
+    let path =
+        annotation.map(|name| format!("metadata.annotations.nginx.ingress.kubernetes.io/{name}"));
+    let suspect = path.map(|path| Suspect::object(kind, route, &[&path]).if_recent());
+    let mut finding = finding.suspecting(suspect);
+    finding.evidence.symptom = symptom;
+    finding
+}
+
+fn judge(
+    mut seen: Observations,
+    route: (&str, &ObjectMeta),
+    hosts: &[&str],
+    notes: &mut Vec<String>,
+) -> Outcome {
     // Charts are full of annotations that nothing depends on.
     let is_ignored_annotation = |p: &&ObservedProblem| p.reason == "UnsupportedAnnotation";
     if let Some(problem) = seen.problems.iter().find(|p| p.reason == REFUSED_REASON) {
@@ -63,14 +98,20 @@ fn judge(mut seen: Observations, hosts: &[&str], notes: &mut Vec<String>) -> Out
     let failure = seen.responses.iter().find_map(|r| Some((r, remedy(r)?)));
     match failure {
         Some((response, remedy)) if is_current(response.age_ms) => {
-            return Err(Finding::cause(
-                describe(response),
-                format!("{remedy} Then send a request again."),
+            let remedy = format!("{remedy} Then send a request again.");
+            return Err(trace(
+                Finding::cause(describe(response), remedy),
+                response,
+                route,
             ));
         }
         Some((response, remedy)) if response.age_ms < INTERMITTENT_MS => {
             let message = format!("the last request has succeeded, but {}", describe(response));
-            return Err(Finding::unknown(message).with_remedy(remedy));
+            return Err(trace(
+                Finding::unknown(message).with_remedy(remedy),
+                response,
+                route,
+            ));
         }
         _ => {}
     }
@@ -107,7 +148,11 @@ fn judge(mut seen: Observations, hosts: &[&str], notes: &mut Vec<String>) -> Out
                 _ => "Check the logs of its pods.",
             };
             let message = format!("no recent request has succeeded: {}", describe(last));
-            Err(Finding::unknown(message).with_remedy(remedy))
+            Err(trace(
+                Finding::unknown(message).with_remedy(remedy),
+                last,
+                route,
+            ))
         }
         (Some(last), _) if success.is_none() && last.status == FORBIDDEN => {
             let message = format!("no recent request has succeeded: {}", describe(last));
@@ -185,11 +230,16 @@ mod tests {
         let seen = Observations {
             responses: responses.collect(),
             unmatched: Vec::from_iter(unmatched),
-            problems: Vec::new(),
+            ..Observations::default()
         };
-        judge(seen, &["*.example"], &mut Vec::new())
-            .err()
-            .map_or(NoFault, |finding| finding.verdict)
+        judge(
+            seen,
+            ("Ingress", &ObjectMeta::default()),
+            &["*.example"],
+            &mut Vec::new(),
+        )
+        .err()
+        .map_or(NoFault, |finding| finding.verdict)
     }
 
     #[test]

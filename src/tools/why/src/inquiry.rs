@@ -1,28 +1,38 @@
 //! [`Inquiry`]: reads objects for the rules, and records the chain that they follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::SocketAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{ApiError, ObjectMeta, Resource};
+use kontiki_gateway::observations::TrafficSlot;
 use kontiki_json::Value;
+use kontiki_model::core_v1::PodPhase;
+use kontiki_reconcile::history::{HistoryPage, HistoryQuery};
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::objects::{Event, Pod};
+use crate::configuration;
+use crate::objects::{Event, Pod, created_at};
+use crate::suspects::Suspect;
 
 /// Warnings of this age are shown if no cause is found.
 const RECENT: SignedDuration = SignedDuration::from_mins(10);
-/// No further object is read after this time, as users choose how many there are.
+/// No further object is read after this time in a phase, as users choose how many there are.
 const TIME_MAX: Duration = Duration::from_secs(4);
+/// So many running pods are checked for being slow or stale.
+const RUNNING_PODS_MAX: usize = 256;
 const NOTES_MAX: usize = 5;
 /// So many nodes are asked whether they are still there.
 const NODES_MAX: usize = 8;
+const UNREADABLE: &str = "the next object cannot be read: ";
 /// The finalizers that Kubernetes removes by itself, when other objects are gone.
 const OWN_FINALIZERS: [&str; 5] = [
     "kubernetes.io/pv-protection",
@@ -57,6 +67,66 @@ pub struct Finding {
     /// Whether the answer differs by the client, which was not named.
     #[serde(skip)]
     pub(crate) depends_on_client: bool,
+    #[serde(skip)]
+    pub(crate) evidence: Box<Evidence>,
+}
+
+/// What is wrong, in a word.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Trouble {
+    #[default]
+    Broken,
+    Slow,
+    Stale,
+    AtRisk,
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Trouble::Broken => "broken",
+            Trouble::Slow => "slow",
+            Trouble::Stale => "stale",
+            Trouble::AtRisk => "at risk",
+        })
+    }
+}
+
+/// What requests or probes show, and a limit or an outdated value may explain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Symptom {
+    Slowness,
+    Errors,
+}
+
+/// What leads from a finding to a deeper cause, and to a change.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Evidence {
+    pub(crate) trouble: Trouble,
+    pub(crate) symptom: Option<Symptom>,
+    /// The start, if it was measured.
+    pub(crate) since: Option<Timestamp>,
+    pub(crate) suspects: Vec<Suspect>,
+    /// Set if more work for a pod within this time would explain the finding.
+    pub(crate) more_load_within: Option<RangeInclusive<Timestamp>>,
+    pub(crate) is_about_disk: bool,
+    /// The revision of the change that the message names.
+    pub(crate) revision: Option<u64>,
+}
+
+/// A running pod, with the chain that has first led to it.
+pub(crate) struct RunningPod {
+    pub(crate) pod: Pod,
+    pub(crate) chain: Vec<ChainLink>,
+    /// The UIDs of the Ingresses and routes that lead to it.
+    pub(crate) routes: Vec<String>,
+}
+
+/// What the gateways have measured for the Ingress or route at the end of a chain.
+pub(crate) struct RouteTraffic {
+    pub(crate) chain: Vec<ChainLink>,
+    pub(crate) slots: Vec<TrafficSlot>,
+    pub(crate) unreachable_endpoint: Option<SocketAddr>,
 }
 
 /// An object on the way to a finding.
@@ -69,7 +139,7 @@ pub struct ChainLink {
     /// Its state in a few words.
     pub state: String,
     #[serde(skip)]
-    uid: String,
+    pub(crate) uid: String,
 }
 
 /// The answer of `/kontiki/v1/why`.
@@ -84,6 +154,21 @@ pub struct Explanation {
     pub notes: Vec<String>,
 }
 
+impl ChainLink {
+    fn new(kind: &str, metadata: &ObjectMeta, state: String) -> ChainLink {
+        ChainLink {
+            kind: kind.to_owned(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            state: match metadata.is_deleting() {
+                true => "is being deleted".into(),
+                false => state,
+            },
+            uid: metadata.uid.clone(),
+        }
+    }
+}
+
 /// The result of a rule: `Ok` if it has found nothing.
 pub(crate) type Outcome<T = ()> = Result<T, Finding>;
 
@@ -94,6 +179,7 @@ impl Finding {
             message: message.into(),
             remedy: remedy.into(),
             depends_on_client: false,
+            evidence: Box::default(),
         }
     }
 
@@ -115,6 +201,41 @@ impl Finding {
         self.verdict == Verdict::Cause
     }
 
+    pub(crate) fn suspecting(mut self, suspects: impl IntoIterator<Item = Suspect>) -> Finding {
+        self.evidence.suspects.extend(suspects);
+        self
+    }
+
+    pub(crate) fn since(mut self, time: Timestamp) -> Finding {
+        self.evidence.since = Some(time);
+        self
+    }
+
+    pub(crate) fn slow(mut self) -> Finding {
+        self.evidence.trouble = Trouble::Slow;
+        self
+    }
+
+    pub(crate) fn at_risk(mut self) -> Finding {
+        self.evidence.trouble = Trouble::AtRisk;
+        self
+    }
+
+    pub(crate) fn slow_disk(mut self) -> Finding {
+        self.evidence.is_about_disk = true;
+        self.slow()
+    }
+
+    pub(crate) fn stale(mut self) -> Finding {
+        self.evidence.trouble = Trouble::Stale;
+        self
+    }
+
+    pub(crate) fn with_symptom(mut self, symptom: Symptom) -> Finding {
+        self.evidence.symptom = Some(symptom);
+        self
+    }
+
     pub(crate) fn with_remedy(self, remedy: impl Into<String>) -> Finding {
         Finding {
             remedy: remedy.into(),
@@ -125,7 +246,7 @@ impl Finding {
 
 impl From<CallError> for Finding {
     fn from(error: CallError) -> Finding {
-        Finding::unknown(format!("the next object cannot be read: {error}"))
+        Finding::unknown(format!("{UNREADABLE}{error}"))
     }
 }
 
@@ -157,11 +278,7 @@ pub(crate) fn arguments(metadata: &ObjectMeta) -> String {
 
 /// How long ago an object was created.
 pub(crate) fn age(metadata: &ObjectMeta) -> SignedDuration {
-    let created = metadata
-        .creation_timestamp
-        .as_ref()
-        .and_then(|time| time.parse().ok());
-    Timestamp::now().duration_since(created.unwrap_or_default())
+    Timestamp::now().duration_since(created_at(metadata))
 }
 
 pub(crate) struct Inquiry {
@@ -174,6 +291,16 @@ pub(crate) struct Inquiry {
     pub(crate) has_policies: bool,
     /// The addresses of Services that a node should reach, with that node.
     pub(crate) service_addresses: Vec<(String, SocketAddr)>,
+    /// The running pods that have not been checked for being slow or stale yet.
+    pub(crate) running_pods: Vec<RunningPod>,
+    seen_pods: BTreeSet<String>,
+    pub(crate) routes: Vec<RouteTraffic>,
+    /// Findings that count only if nothing fails now, each with its chain.
+    pub(crate) deferred: Vec<(Vec<ChainLink>, Finding)>,
+    /// What could not be checked, and why.
+    unchecked: BTreeMap<String, String>,
+    /// The kinds and names of the objects that were met.
+    related: BTreeSet<(String, String)>,
     /// A ready pod of each node on which the verdict relies.
     ready_pods: BTreeMap<String, Pod>,
     started_at: Instant,
@@ -188,6 +315,12 @@ impl Inquiry {
             connections: 0,
             has_policies: false,
             service_addresses: Vec::new(),
+            running_pods: Vec::new(),
+            seen_pods: BTreeSet::new(),
+            routes: Vec::new(),
+            deferred: Vec::new(),
+            unchecked: BTreeMap::new(),
+            related: BTreeSet::new(),
             ready_pods: BTreeMap::new(),
             started_at: Instant::now(),
         }
@@ -201,17 +334,9 @@ impl Inquiry {
         metadata: &ObjectMeta,
         state: impl Into<String>,
     ) -> Outcome {
-        self.chain.push(ChainLink {
-            kind: kind.to_owned(),
-            namespace: metadata.namespace.clone(),
-            name: metadata.name.clone(),
-            state: if metadata.is_deleting() {
-                "is being deleted".into()
-            } else {
-                state.into()
-            },
-            uid: metadata.uid.clone(),
-        });
+        self.chain
+            .push(ChainLink::new(kind, metadata, state.into()));
+        self.relate(kind, &metadata.name);
         let finalizer = metadata
             .finalizers
             .iter()
@@ -232,7 +357,79 @@ impl Inquiry {
         }
     }
 
-    fn check_time(&self) -> Outcome {
+    /// Notes an object whose recent changes are worth listing.
+    pub(crate) fn relate(&mut self, kind: &str, name: &str) {
+        self.related.insert((kind.to_owned(), name.to_owned()));
+    }
+
+    pub(crate) fn is_related(&self, kind: &str, name: &str) -> bool {
+        self.related.contains(&(kind.to_owned(), name.to_owned()))
+    }
+
+    /// Notes a pod that follows the present chain, if it runs.
+    pub(crate) fn add_running_pod(&mut self, pod: &Pod) {
+        let uid = &pod.metadata.uid;
+        let routes = self
+            .chain
+            .iter()
+            .filter(|link| matches!(&*link.kind, "Ingress" | "HTTPRoute"));
+        let routes = Vec::from_iter(routes.map(|link| link.uid.clone()));
+        if self.seen_pods.contains(uid) {
+            let known = self
+                .running_pods
+                .iter_mut()
+                .find(|p| p.pod.metadata.uid == *uid);
+            return known
+                .into_iter()
+                .for_each(|known| known.routes.extend(routes.clone()));
+        }
+        if self.seen_pods.len() >= RUNNING_PODS_MAX {
+            let why = format!("there are more than {RUNNING_PODS_MAX}");
+            return self.note_unchecked("whether further pods are slow or stale", &why);
+        }
+        self.seen_pods.insert(uid.clone());
+        for reference in pod
+            .containers()
+            .flat_map(|c| configuration::references(pod, c))
+        {
+            self.relate(reference.kind.resource().kind, &reference.name);
+        }
+        if pod.is_in(PodPhase::Running) && !pod.metadata.is_deleting() {
+            let state = if pod.is_ready() {
+                "is ready"
+            } else {
+                "is not ready"
+            };
+            let mut chain = self.chain.clone();
+            chain.push(ChainLink::new("Pod", &pod.metadata, state.into()));
+            self.running_pods.push(RunningPod {
+                pod: pod.clone(),
+                chain,
+                routes,
+            });
+        }
+    }
+
+    /// Only the first reason is kept.
+    pub(crate) fn note_unchecked(&mut self, what: &str, why: &str) {
+        let why = why.trim_start_matches(UNREADABLE);
+        self.unchecked
+            .entry(what.to_owned())
+            .or_insert_with(|| why.to_owned());
+    }
+
+    /// Gives the next phase its own time.
+    pub(crate) fn extend_deadline(&mut self) {
+        self.started_at = Instant::now();
+    }
+
+    /// `None` if the history cannot be read.
+    pub(crate) async fn history(&self, query: HistoryQuery) -> Option<HistoryPage> {
+        self.check_time().ok()?;
+        self.client.api().history(query).await.ok()
+    }
+
+    pub(crate) fn check_time(&self) -> Outcome {
         (self.started_at.elapsed() < TIME_MAX)
             .then_some(())
             .ok_or_else(|| Finding::unknown("there is too much to check"))
@@ -280,6 +477,25 @@ impl Inquiry {
         Ok(self.client.list(resource, params).await?)
     }
 
+    /// The objects of a resource that the cluster need not have, nor the user be allowed to read.
+    pub(crate) async fn list_if_served(
+        &mut self,
+        resource: &'static Resource,
+        namespace: &str,
+    ) -> Vec<Value> {
+        let params = ListParams {
+            namespace: namespace.to_owned(),
+            ..ListParams::default()
+        };
+        let listed = self.client.list(resource, params).await;
+        listed.unwrap_or_else(|error| {
+            if !error.is_not_found() {
+                self.note_unchecked(resource.plural, &error.to_string());
+            }
+            Vec::new()
+        })
+    }
+
     /// The Events of an object, newest first.
     pub(crate) async fn events(&self, namespace: &str, uid: &str) -> Outcome<Vec<Event>> {
         let params = ListParams {
@@ -322,7 +538,10 @@ impl Inquiry {
             .unwrap_or_default();
         nodes.retain(NodeView::is_ready);
         if nodes.len() > NODES_MAX {
-            self.note_unasked(&format!("at most {NODES_MAX} of {} are", nodes.len()));
+            self.note_unasked(&format!(
+                "only {NODES_MAX} of {} nodes were asked",
+                nodes.len()
+            ));
         }
         let mut answers = Vec::new();
         for node in nodes.into_iter().take(NODES_MAX) {
@@ -333,10 +552,10 @@ impl Inquiry {
     }
 
     fn note_unasked(&mut self, why: &str) {
-        const START: &str = "not all nodes were asked what they have seen";
-        if !self.notes.iter().any(|note| note.starts_with(START)) {
-            self.notes.push(format!("{START}: {why}"));
-        }
+        self.note_unchecked(
+            "what the gateways and service proxies of all nodes see",
+            why,
+        );
     }
 
     /// Notes that the verdict relies on a pod's status, if that is ready.
@@ -373,7 +592,10 @@ impl Inquiry {
     }
 
     pub(crate) async fn conclude(mut self, outcome: Outcome) -> Explanation {
-        let message = "no problems found. If an application still fails, check its logs";
+        let message = match self.unchecked.is_empty() {
+            true => "no problems found. If an application still fails, check its logs",
+            false => "no problems found, but not everything could be checked",
+        };
         let finding = outcome.err().unwrap_or(Finding {
             verdict: Verdict::NoFault,
             ..Finding::cause(message, "")
@@ -388,6 +610,9 @@ impl Inquiry {
                 .map(|e| format!("recent warning {}: {}", e.reason, e.message));
             self.notes.extend(notes.take(NOTES_MAX));
         }
+        let unchecked = self.unchecked.iter();
+        self.notes
+            .extend(unchecked.map(|(what, why)| format!("not checked: {what} ({why})")));
         Explanation {
             chain: self.chain,
             finding,

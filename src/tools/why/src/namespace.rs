@@ -1,8 +1,8 @@
 //! Why a namespace does not finish terminating, or what in it does not work.
 
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::conditions;
 use kontiki_api::core_v1::{ConditionStatus, NamespaceConditionType};
+use kontiki_api::{conditions, interned};
 use kontiki_json::Value;
 use kontiki_model::apps_v1::Deployment;
 use kontiki_model::batch_v1::Job;
@@ -15,6 +15,7 @@ use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
 use crate::{dispatch, kinds, pod};
 
+const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 /// What is checked in an active namespace. The faults of earlier kinds cause those of later ones.
 const CONTENT: [(&str, &str, &str); 9] = [
     ("apps", "v1", "deployments"),
@@ -86,10 +87,24 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, namespace: &Value) -> Outcome
 /// finding.
 async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
     let (length, mut first) = (inquiry.chain.len(), None);
-    for (group, version, plural) in CONTENT {
-        let resource = catalogue::by_name(group, version, plural).expect("it is in the catalogue");
-        for object in inquiry.list::<Value>(resource, namespace, "").await? {
-            if !is_expected_to_work(&inquiry::view(&object)?) {
+    let mut suspended = Vec::new();
+    let built_in = CONTENT.map(|(group, version, plural)| {
+        catalogue::by_name(group, version, plural).expect("it is in the catalogue")
+    });
+    let gateway_api = [("gateways", "Gateway"), ("httproutes", "HTTPRoute")]
+        .map(|(plural, kind)| interned::custom_resource(GATEWAY_API, plural, kind, true));
+    for resource in built_in.into_iter().chain(gateway_api) {
+        let plural = resource.plural;
+        let objects = match gateway_api.contains(&resource) {
+            true => inquiry.list_if_served(resource, namespace).await,
+            false => inquiry.list::<Value>(resource, namespace, "").await?,
+        };
+        for object in objects {
+            let view: Object = inquiry::view(&object)?;
+            if plural == "cronjobs" && view.read::<Job>().spec().suspend().get() {
+                suspended.push(view.metadata.name.clone());
+            }
+            if !is_expected_to_work(&view) {
                 continue;
             }
             match dispatch::explain(inquiry, resource, &object, ConnectionSource::Any).await {
@@ -104,6 +119,13 @@ async fn explain_content(inquiry: &mut Inquiry, namespace: &str) -> Outcome {
                 }
             }
         }
+    }
+    if !suspended.is_empty() {
+        let note = format!(
+            "suspended CronJobs, which start no Jobs: {}",
+            suspended.join(", ")
+        );
+        inquiry.notes.push(note);
     }
     first.map_or(Ok(()), |(links, finding)| {
         inquiry.chain.extend(links);

@@ -8,6 +8,7 @@ use kontiki_reconcile::views::NodeView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::Object;
+use crate::suspects::Suspect;
 
 pub(crate) const ASK_DOCTOR: &str =
     "`kontiki doctor` checks the machine, and `journalctl -u kontiki` there has its log.";
@@ -68,7 +69,12 @@ pub(crate) fn explain(inquiry: &mut Inquiry, node: &NodeView, is_subject: bool) 
         return Err(Finding::cause(
             format!("the node {name} is cordoned, and gets no new pods"),
             format!("`kubectl uncordon {name}`"),
-        ));
+        )
+        .suspecting([Suspect::object(
+            "Node",
+            &node.metadata,
+            &["spec.unschedulable"],
+        )]));
     }
     let taints = node
         .spec

@@ -10,7 +10,7 @@ use kontiki_model::Field;
 use kontiki_model::core_v1::{
     self, Container, ContainerPort, PodConditionType, PodPhase, PodSpec, PodStatus,
 };
-use serde::de::Error;
+use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
@@ -42,6 +42,15 @@ impl Object {
     pub(crate) fn read<K>(&self) -> Field<'_, K> {
         Field::root(&self.json)
     }
+
+    pub(crate) fn view<T: DeserializeOwned>(&self) -> Result<T, impl std::error::Error + use<T>> {
+        T::deserialize(&self.json)
+    }
+}
+
+pub(crate) fn created_at(metadata: &ObjectMeta) -> Timestamp {
+    let time = metadata.creation_timestamp.as_ref();
+    time.and_then(|time| time.parse().ok()).unwrap_or_default()
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -85,6 +94,15 @@ impl Pod {
             && !self.metadata.is_deleting()
     }
 
+    pub(crate) fn created_at(&self) -> Timestamp {
+        created_at(&self.metadata)
+    }
+
+    pub(crate) fn readiness_changed_at(&self) -> Option<Timestamp> {
+        let ready = core_v1::Pod::of(&self.json).condition(PodConditionType::Ready);
+        ready.last_transition_time().timestamp()
+    }
+
     pub(crate) fn has_ended(&self) -> bool {
         core_v1::Pod::of(&self.json).has_finished()
     }
@@ -111,6 +129,7 @@ pub(crate) struct Event {
     pub(crate) is_warning: bool,
     /// When it has last happened.
     pub(crate) time: Timestamp,
+    pub(crate) count: i64,
     pub(crate) revision: Option<u64>,
     field_path: String,
 }
@@ -128,6 +147,7 @@ impl From<Object> for Event {
             message: event.message().get().to_owned(),
             is_warning: event.type_().get() == "Warning",
             time: times.iter().find_map(Field::timestamp).unwrap_or_default(),
+            count: event.count().get().max(event.series().count().get()),
             revision: object.metadata.resource_version.parse().ok(),
             field_path: event.involved_object().field_path().get().to_owned(),
         }

@@ -1,5 +1,7 @@
 //! Why a pod is not ready, has failed, or does not go away.
 
+use std::ops::RangeInclusive;
+
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
@@ -13,14 +15,31 @@ use kontiki_model::{Field, Time};
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::volumes::PersistentVolumeClaim;
 
-use crate::inquiry::{self, Finding, Inquiry, Outcome};
+use crate::inquiry::{self, Finding, Inquiry, Outcome, Symptom, Verdict};
 use crate::objects::{Event, Pod};
-use crate::{node, proxy, scheduling, storage};
+use crate::suspects::{self, Edit, Suspect};
+use crate::{node, proxy, quantities, scheduling, storage};
 
 /// The time that the scheduler has to look at a pod.
 const SCHEDULER_TIME: SignedDuration = SignedDuration::from_secs(5);
 /// A container that has run for this long since its last end has recovered.
 const RECOVERY_TIME: SignedDuration = SignedDuration::from_mins(5);
+/// The time in which a new pod starts, if its node has the image, and if not.
+const START_TIME: SignedDuration = SignedDuration::from_secs(30);
+const PULL_TIME: SignedDuration = SignedDuration::from_mins(5);
+/// The times in objects have whole seconds.
+const SECOND: SignedDuration = SignedDuration::from_secs(1);
+/// The kubelet's delay before a restart, which doubles up to the maximum.
+const BACKOFF_SECONDS: i64 = 10;
+const BACKOFF_SECONDS_MAX: i64 = 300;
+/// More restarts take longer than the history reaches.
+const RESTARTS_MAX: i64 = 10_000;
+const PROBES: [&str; 4] = [
+    "readinessProbe",
+    "livenessProbe",
+    "startupProbe",
+    "lifecycle",
+];
 const LOG_LINES: usize = 5;
 const CREATE_IT: &str = "Create it in the pod's namespace, or correct the reference.";
 
@@ -31,6 +50,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
         Some(PodPhase::Running) => "is not ready".to_owned(),
         _ => format!("is {}", status.phase().get()),
     };
+    inquiry.add_running_pod(pod);
     inquiry.enter("Pod", metadata, state)?;
     inquiry.rely_on(pod);
     if !pod.has_ended() && !pod.node_name().is_empty() {
@@ -46,6 +66,9 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     }
     if pod.is_in(PodPhase::Succeeded) {
         return Ok(());
+    }
+    if !pod.is_ready() {
+        quantities::check(pod)?;
     }
     // The phase follows the reason only when the containers have stopped.
     if !pod.is_ready() && !status.reason().is_empty() {
@@ -92,7 +115,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
                 "If that is a sidecar, make it an init container with restartPolicy: Always.",
             ))
         }
-        _ => Err(explain_set_up(&events)),
+        _ => Err(explain_set_up(pod, &events)),
     }
 }
 
@@ -153,7 +176,36 @@ async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     if text.contains("persistentvolumeclaim") || text.contains("volume") || text.contains("taint") {
         check_claims(inquiry, pod).await?;
     }
-    Err(scheduling::explain(inquiry, pod, &condition.message).await)
+    let finding = scheduling::explain(inquiry, pod, &condition.message).await;
+    Err(finding.suspecting(scheduling_suspects(pod, &text)))
+}
+
+/// The fields behind the reasons in a scheduler's message, which is in lower case.
+fn scheduling_suspects(pod: &Pod, message: &str) -> Vec<Suspect> {
+    let mut all = Vec::new();
+    for (reason, paths) in [
+        ("affinity", &["nodeSelector", "affinity"][..]),
+        ("taint", &["tolerations"]),
+        ("topology spread", &["topologySpreadConstraints"]),
+    ] {
+        all.extend(
+            message
+                .contains(reason)
+                .then(|| Suspect::pod_spec(pod, paths)),
+        );
+    }
+    for resource in ["cpu", "memory"] {
+        if message.contains(&format!("insufficient {resource}")) {
+            let path = format!("resources.requests.{resource}");
+            let requests = pod
+                .containers()
+                .map(|c| Suspect::container(pod, c.name().get(), &[&path]));
+            all.extend(requests.map(|request| request.with(Edit::Raised)));
+        }
+    }
+    all.into_iter()
+        .map(|suspect| suspect.if_before(pod))
+        .collect()
 }
 
 /// Whatever else the pod shows follows from the loss of a volume. A user may not read claims.
@@ -210,7 +262,9 @@ async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     for name in Vec::from_iter(scheduled.pvc_names()) {
         let Some(claim) = inquiry.get(claims, &pod.metadata.namespace, name).await? else {
             let message = format!("the PersistentVolumeClaim {name} does not exist");
-            return Err(Finding::cause(message, CREATE_IT));
+            let deleted = Suspect::deleted(claims.kind, &pod.metadata.namespace, name);
+            let named = Suspect::pod_spec(pod, &["volumes"]).with(Edit::Introduced(name.clone()));
+            return Err(Finding::cause(message, CREATE_IT).suspecting([deleted, named]));
         };
         storage::explain(inquiry, &claim).await?;
         inquiry.chain.pop();
@@ -219,7 +273,7 @@ async fn check_claims(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
 }
 
 /// For a pod without containers, only the newest Event of its kubelet describes the present.
-fn explain_set_up(events: &[Event]) -> Finding {
+fn explain_set_up(pod: &Pod, events: &[Event]) -> Finding {
     let is_relevant = |e: &&Event| {
         !matches!(
             &*e.reason,
@@ -245,6 +299,7 @@ fn explain_set_up(events: &[Event]) -> Finding {
                 "Correct the volume that the message names."
             };
             Finding::cause(format!("a volume is not ready: {}", e.message), remedy)
+                .suspecting(suspects::of_missing_configuration(pod, &e.message))
         }
         "FailedCreatePodSandBox" | "NetworkNotReady" | "FailedPrepareDynamicResources" => {
             Finding::cause(
@@ -317,7 +372,16 @@ async fn explain_container(
                     .with_remedy("Requests may fail in the same way: check the container's log."))
             }
             _ if status.ready().get() => Ok(()),
-            Some(probe) => Err(failing_probe(name, probe)),
+            Some(probe) => {
+                let since = pod.readiness_changed_at().unwrap_or(started_at);
+                let start = match since > started_at {
+                    true => since..=since + SECOND,
+                    // It has never been ready.
+                    false => pod.created_at()..=started_at + SECOND,
+                };
+                let suspects = suspects::of_behaviour(pod, name, &PROBES, &start);
+                Err(failing_probe(name, probe).suspecting(suspects))
+            }
             None => Err(Finding::waiting(format!(
                 "the probes of the container {name} have not succeeded yet"
             ))),
@@ -350,6 +414,10 @@ async fn explain_container(
                 ),
                 "Check the name, that the node reaches the registry, and the pod's imagePullSecrets. Without a registry, `kontiki image push FILE` provides it, under exactly the name in the file.",
             )
+            .suspecting([
+                Suspect::container(pod, name, &["image", "imagePullPolicy"]).if_before(pod),
+                Suspect::pod_spec(pod, &["imagePullSecrets"]).if_before(pod),
+            ])
         }
         ("" | "ContainerCreating" | "PodInitializing", _) => {
             let mut init_containers = pod.status().init_container_statuses().iter();
@@ -357,7 +425,7 @@ async fn explain_container(
             {
                 Finding::waiting(format!("the container {name} waits for its turn"))
             } else {
-                explain_set_up(events)
+                explain_set_up(pod, events)
             }
         }
         (reason, _) => {
@@ -371,6 +439,7 @@ async fn explain_container(
                 format!("the container {name} cannot start ({reason}): {message}"),
                 remedy,
             )
+            .suspecting(suspects::of_missing_configuration(pod, message))
         }
     })
 }
@@ -386,16 +455,70 @@ fn time(field: Field<'_, Time>) -> Timestamp {
 }
 
 fn failing_probe(container: &str, event: &Event) -> Finding {
-    Finding::cause(
+    let finding = Finding::cause(
         format!(
             "a probe of the container {container} fails: {}",
             event.message.trim()
         ),
         "Correct the probe's port, path or command, or give the application more time. If the probe is right, the container's log may say more.",
-    )
+    );
+    // Decides by text: only the message of an Event says how the probe has failed.
+    let timeouts = ["timeout", "timed out", "deadline"];
+    let message = event.message.to_lowercase();
+    match timeouts.iter().any(|text| message.contains(text)) {
+        true => finding.with_symptom(Symptom::Slowness),
+        false => finding,
+    }
+}
+
+/// When the first end of a crash loop may have been, by the delays of its restarts.
+fn crash_loop_start(
+    restarts: i64,
+    end: Field<'_, ContainerStateTerminated>,
+    events: &[Event],
+) -> RangeInclusive<Timestamp> {
+    let finished_at = end.finished_at().timestamp().unwrap_or_else(Timestamp::now);
+    let started_at = end
+        .started_at()
+        .timestamp()
+        .filter(|time| time.as_second() > 0);
+    let run = finished_at.duration_since(started_at.unwrap_or(finished_at));
+    let restarts = restarts.clamp(0, RESTARTS_MAX);
+    // The first restart has no delay.
+    let delays = |restarts: i64| {
+        let delay = |index: i64| (BACKOFF_SECONDS << index.min(5)).min(BACKOFF_SECONDS_MAX);
+        SignedDuration::from_secs((0..restarts - 1).map(delay).sum())
+    };
+    let runs = (run.min(RECOVERY_TIME) + SCHEDULER_TIME) * (restarts as i32 + 1);
+    let has_pulled = events.iter().any(|e| e.reason == "Pulling");
+    let set_up = if has_pulled { PULL_TIME } else { START_TIME };
+    // While the container runs again, its count includes the restart after this end.
+    finished_at - delays(restarts) - runs - set_up..=finished_at - delays(restarts - 1) + SECOND
 }
 
 async fn explain_end(
+    inquiry: &mut Inquiry,
+    pod: &Pod,
+    status: Field<'_, ContainerStatus>,
+    end: Field<'_, ContainerStateTerminated>,
+    events: &[Event],
+) -> Finding {
+    let finding = describe_end(inquiry, pod, status, end, events).await;
+    if finding.verdict == Verdict::Waiting || end.reason().get().ends_with("Unknown") {
+        return finding;
+    }
+    let name = status.name().get();
+    let start = crash_loop_start(status.restart_count().get(), end, events);
+    let is_killed = events
+        .iter()
+        .any(|e| e.is_about_container(name) && e.reason == "Killing");
+    let fields: &[&str] = if is_killed { &PROBES } else { &[] };
+    let limit = (end.reason().get() == "OOMKilled").then(|| Suspect::limit(pod, name, "memory"));
+    let behaviour = suspects::of_behaviour(pod, name, fields, &start);
+    finding.suspecting(limit).suspecting(behaviour)
+}
+
+async fn describe_end(
     inquiry: &mut Inquiry,
     pod: &Pod,
     status: Field<'_, ContainerStatus>,
@@ -503,7 +626,10 @@ async fn explain_end(
 /// Explains pods until one has a cause; without one, returns the first other finding.
 pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome {
     const PODS_MAX: usize = 8;
-    pods.iter().for_each(|pod| inquiry.rely_on(pod));
+    for pod in pods {
+        inquiry.rely_on(pod);
+        inquiry.add_running_pod(pod);
+    }
     let with_lost_data = pods_with_lost_data(inquiry, pods).await;
     let is_suspect = |pod: &&Pod| {
         let mut containers = pod.status().container_statuses().iter();

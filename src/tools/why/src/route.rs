@@ -10,12 +10,12 @@ use kontiki_gateway::views::gateway_api::{Reference, RouteView};
 use kontiki_model::Field;
 use kontiki_model::networking_v1::{Ingress, IngressClass, IngressSpec};
 use kontiki_networkpolicy::verdict::ConnectionSource;
-use kontiki_reconcile::OwnershipView;
 use kontiki_reconcile::views::{ServicePort, ServiceView};
 
 use crate::inquiry::{Finding, Inquiry, Outcome, resource, view};
 use crate::objects::Object;
-use crate::{gateway, service};
+use crate::suspects::{Edit, Suspect};
+use crate::{certificates, gateway, service};
 
 fn namespace_of<'a>(reference: &'a Reference, route: &'a ObjectMeta) -> &'a str {
     reference.namespace.as_ref().unwrap_or(&route.namespace)
@@ -23,6 +23,14 @@ fn namespace_of<'a>(reference: &'a Reference, route: &'a ObjectMeta) -> &'a str 
 
 fn has_kind(reference: &Reference, kind: &str) -> bool {
     reference.kind.as_deref() == Some(kind)
+}
+
+/// An object that a route names is missing since it was deleted, or since the route names it.
+fn missing(route: (&str, &ObjectMeta), kind: &str, namespace: &str, name: &str) -> [Suspect; 2] {
+    [
+        Suspect::deleted(kind, namespace, name),
+        Suspect::object(route.0, route.1, &["spec"]).with(Edit::Introduced(name.to_owned())),
+    ]
 }
 
 /// A port of a Service, by its name or else by its number.
@@ -73,7 +81,11 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
             return Err(Finding::cause(
                 message,
                 "Set spec.ingressClassName to one of `kubectl get ingressclasses`, and remove an annotation kubernetes.io/ingress.class.",
-            ));
+            )
+            .suspecting([
+                Suspect::object("Ingress", metadata, &["spec.ingressClassName"]).if_recent(),
+                Suspect::deleted("IngressClass", "", class_name),
+            ]));
         }
         Ok(Some(class)) => {
             class.read::<IngressClass>().spec().controller().get() == GATEWAY_CONTROLLER_NAME
@@ -87,15 +99,14 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
         return Err(gateway::refusal(&restriction.problem().message));
     }
     let backends = ingress_backends(&metadata.namespace, spec);
-    let outcome = explain_backends(inquiry, backends, is_built_in).await;
+    let outcome = explain_backends(inquiry, ("Ingress", metadata), backends, is_built_in).await;
     if outcome.as_ref().is_err_and(Finding::is_cause) {
         return outcome;
     }
     let mut secrets = Vec::from_iter(spec.tls().iter().map(|tls| tls.secret_name().get()));
     secrets.retain(|name| !name.is_empty());
     for name in secrets {
-        let secret = inquiry.get::<OwnershipView>(known::secrets(), &metadata.namespace, name);
-        if matches!(secret.await, Ok(None)) {
+        if certificates::check(inquiry, &metadata.namespace, name).await? {
             let message = format!(
                 "the Secret {name} with the certificate does not exist, so clients get another certificate"
             );
@@ -105,7 +116,13 @@ pub(crate) async fn explain_ingress(inquiry: &mut Inquiry, ingress: &Object) -> 
                     "`kubectl create secret tls -n {} {name} --cert FILE --key FILE`",
                     metadata.namespace
                 ),
-            ));
+            )
+            .suspecting(missing(
+                ("Ingress", metadata),
+                "Secret",
+                &metadata.namespace,
+                name,
+            )));
         }
     }
     let mut is_confirmed = false;
@@ -153,10 +170,23 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView)
                 return Err(Finding::cause(
                     format!("the Gateway {namespace}/{name} does not exist"),
                     "Create it, or correct spec.parentRefs.",
-                ));
+                )
+                .suspecting(missing(
+                    ("HTTPRoute", metadata),
+                    "Gateway",
+                    namespace,
+                    name,
+                )));
             }
-            Err(_) => continue,
+            Err(error) => {
+                inquiry.note_unchecked("its Gateway and the certificates of that", &error.message);
+                continue;
+            }
         };
+        inquiry.enter("Gateway", &gateway.metadata, "is its parent")?;
+        let serves = |listener: &_| certificates::serves(listener, parent, &spec.hostnames);
+        certificates::check_listeners(inquiry, &gateway, serves).await?;
+        inquiry.chain.pop();
         if let Some(c) = conditions::find(&gateway.conditions, "Programmed")
             .filter(|c| c.status == ConditionStatus::False)
         {
@@ -200,7 +230,7 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView)
         .parents
         .iter()
         .all(|parent| parent["controllerName"] == GATEWAY_CONTROLLER_NAME);
-    let outcome = explain_backends(inquiry, backends, is_built_in).await;
+    let outcome = explain_backends(inquiry, ("HTTPRoute", metadata), backends, is_built_in).await;
     if is_built_in && !outcome.as_ref().is_err_and(Finding::is_cause) {
         let hosts = Vec::from_iter(spec.hostnames.iter().map(String::as_str));
         gateway::explain(inquiry, "HTTPRoute", metadata, &hosts).await?;
@@ -211,6 +241,7 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView)
 /// Returns the first cause; without one, the first other finding.
 async fn explain_backends(
     inquiry: &mut Inquiry,
+    route: (&str, &ObjectMeta),
     mut backends: Vec<Backend<'_>>,
     is_built_in: bool,
 ) -> Outcome {
@@ -235,6 +266,7 @@ async fn explain_backends(
                 ),
                 "Create it, or correct the name.",
             )
+            .suspecting(missing(route, "Service", namespace, name))
         })?;
         let ports = &service.spec.ports;
         let found = ports.iter().find(|p| match backend.port_name {
@@ -251,7 +283,12 @@ async fn explain_backends(
             return Err(Finding::cause(
                 format!("the Service {name} has no port {wanted}, only {all}"),
                 "Correct the port of the backend.",
-            ));
+            )
+            .suspecting([
+                Suspect::object("Service", &service.metadata, &["spec.ports"]).if_recent(),
+                Suspect::object(route.0, route.1, &["spec.rules", "spec.defaultBackend"])
+                    .if_recent(),
+            ]));
         }
         match service::explain(inquiry, &service, found.map(|p| p.port), source).await {
             Err(finding) if finding.is_cause() => return Err(finding),

@@ -17,6 +17,7 @@ use kontiki_reconcile::views::{EndpointSliceView, NamespaceView, ServicePort, Se
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome, resource};
 use crate::objects::{Object, Pod, labels_text};
+use crate::suspects::{Edit, RECENT_TIME, Suspect};
 use crate::{pod, proxy, workload};
 
 /// So many of a Service's pods are connected to.
@@ -118,7 +119,8 @@ pub(crate) async fn explain(
             return Err(Finding::cause(
                 message,
                 "Correct the targetPort, or name the container's port so.",
-            ));
+            )
+            .suspecting(port_suspects(service, ready[0])));
         }
         if let Some((_, number)) = targets
             .first()
@@ -134,6 +136,10 @@ pub(crate) async fn explain(
         for (pod, number) in targets.into_iter().take(PODS_MAX) {
             match check_connection(inquiry, pod, (port.protocol.as_str(), number), source).await {
                 Ok(()) => has_good_pod = true,
+                // A NetworkPolicy has suspects of its own.
+                Err(finding) if finding.is_cause() && finding.evidence.suspects.is_empty() => {
+                    cause = cause.or(Some(finding.suspecting(port_suspects(service, pod))));
+                }
                 Err(finding) if finding.is_cause() => cause = cause.or(Some(finding)),
                 Err(finding) => doubt = doubt.or(Some(finding)),
             }
@@ -177,6 +183,19 @@ pub(crate) async fn explain(
     }
     pod::explain_any(inquiry, &pods).await?;
     doubt.map_or(Ok(()), Err)
+}
+
+/// What decides whether the ports of a Service are those of a pod.
+fn port_suspects(service: &ServiceView, pod: &Pod) -> Vec<Suspect> {
+    let paths = ["spec.ports", "spec.selector"];
+    let mut all = vec![Suspect::object("Service", &service.metadata, &paths).if_recent()];
+    // The pod has never accepted connections only if it is new.
+    if inquiry::age(&pod.metadata) < RECENT_TIME {
+        let fields = ["ports", "image", "command", "args"];
+        let containers = pod.containers().map(|c| c.name().get());
+        all.extend(containers.map(|name| Suspect::container(pod, name, &fields).if_before(pod)));
+    }
+    all
 }
 
 fn target_port(pod: &Pod, port: &ServicePort) -> Option<u16> {
@@ -250,10 +269,10 @@ async fn explain_missing_pods(
         "the selector {} matches no running pod in the namespace {namespace}",
         labels_text(wanted)
     );
-    Ok(Finding::cause(
-        message,
-        "Correct the selector, or the labels of the pods.",
-    ))
+    let labels = pods.iter().map(|pod| pod.metadata.labels.clone());
+    let selector = Suspect::object("Service", &service.metadata, &["spec.selector"]);
+    let finding = Finding::cause(message, "Correct the selector, or the labels of the pods.");
+    Ok(finding.suspecting([selector.with(Edit::Unmatched(wanted.clone(), labels.collect()))]))
 }
 
 /// Checks the connections of a client to the ports that a pod declares.
@@ -351,6 +370,11 @@ async fn check_policies(
         return Ok(());
     }
     inquiry.has_policies = true;
+    // Connections are dropped after a policy has come or changed, or one that allowed them has gone.
+    let policy_suspects = Vec::from_iter(namespaces.iter().map(|namespace| {
+        let all = Suspect::named("NetworkPolicy", namespace, "", &["spec"]);
+        all.with(Edit::AnyWrite).if_recent()
+    }));
     let mut labels = HashMap::new();
     for namespace in namespaces {
         let found: Option<NamespaceView> = inquiry.get(known::namespaces(), "", namespace).await?;
@@ -389,10 +413,10 @@ async fn check_policies(
         let message = format!(
             "the NetworkPolicy {names} drops connections that leave {client} for {target}: no egress rule allows them"
         );
-        return Err(Finding::cause(
-            message,
-            "Add an egress rule for that pod and port.",
-        ));
+        return Err(
+            Finding::cause(message, "Add an egress rule for that pod and port.")
+                .suspecting(policy_suspects),
+        );
     }
     if let Some(names) = names(connection.dropped_at_ingress(&policies)) {
         let message = format!(
@@ -403,7 +427,8 @@ async fn check_policies(
             format!(
                 "Add an ingress rule for {peer}. Its ports are those of the pod, and a peer of another namespace needs a namespaceSelector."
             ),
-        ));
+        )
+        .suspecting(policy_suspects));
     }
     let stranger = PodView::default();
     let of_stranger = PodConnection {

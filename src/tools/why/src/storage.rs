@@ -29,6 +29,20 @@ async fn first_user(inquiry: &Inquiry, claim: &PersistentVolumeClaim) -> Outcome
         .await
 }
 
+/// A slow disk shows in the pods that use the claim.
+pub(crate) async fn add_running_users(inquiry: &mut Inquiry, claim: &PersistentVolumeClaim) {
+    let pods = inquiry.list::<Pod>(known::pods(), &claim.metadata.namespace, "");
+    match pods.await {
+        Ok(pods) => {
+            let users = pods
+                .iter()
+                .filter(|pod| pod.for_scheduler().uses_pvc(&claim.metadata));
+            users.for_each(|pod| inquiry.add_running_pod(pod));
+        }
+        Err(error) => inquiry.note_unchecked("the speed of its disk", &error.message),
+    }
+}
+
 pub(crate) fn explain_volume(inquiry: &mut Inquiry, volume: &PersistentVolume) -> Outcome {
     let (name, phase) = (&volume.metadata.name, &volume.status.phase);
     inquiry.enter("PersistentVolume", &volume.metadata, format!("is {phase}"))?;

@@ -13,7 +13,12 @@ use kontiki_reconcile::OwnershipView;
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
 use crate::pod;
+use crate::suspects::{Edit, Suspect};
 
+/// Two runs of a CronJob may overlap by chance.
+const OVERLAPPING_JOBS_MIN: usize = 3;
+const HANGING_JOB: &str =
+    "See in its log what it waits for. activeDeadlineSeconds ends a Job that hangs.";
 /// A part of the refusal of a pod, and its remedy.
 const REMEDIES: [(&str, &str); 6] = [
     (
@@ -71,6 +76,52 @@ fn has_outdated_replicas(workload: &Object) -> bool {
     updated.get() < replicas(workload).unwrap_or(0)
 }
 
+/// Finds a setting that keeps pods on an earlier template.
+pub(crate) fn check_held_rollout(kind: &str, workload: &Object) -> Outcome {
+    let metadata = &workload.metadata;
+    let subject = format!("the {kind} {}", metadata.name);
+    let object = format!("{} {}", kind.to_lowercase(), inquiry::arguments(metadata));
+    if workload.read::<Deployment>().spec().paused().get() && has_outdated_replicas(workload) {
+        let finding = Finding::cause(
+            format!("the rollout of {subject} is paused, so its pods keep an earlier template"),
+            format!("`kubectl rollout resume {object}`"),
+        );
+        let paused = Suspect::object(kind, metadata, &["spec.paused"]);
+        return Err(finding.stale().suspecting([paused]));
+    }
+    let stateful_set = workload.read::<StatefulSet>();
+    let status = stateful_set.status();
+    let daemons = workload.read::<DaemonSet>().status();
+    let outdated = match kind {
+        "StatefulSet" => status.replicas().get() - status.updated_replicas().get(),
+        "DaemonSet" => {
+            daemons.current_number_scheduled().get() - daemons.updated_number_scheduled().get()
+        }
+        _ => 0,
+    };
+    let strategy = stateful_set.spec().update_strategy();
+    let partition = strategy.rolling_update().partition().get();
+    let (setting, remedy) = match strategy.type_().get() {
+        _ if outdated <= 0 => return Ok(()),
+        "OnDelete" => (
+            "the update strategy OnDelete".to_owned(),
+            "Delete these pods one after the other, or set spec.updateStrategy.type to RollingUpdate.",
+        ),
+        _ if outdated <= partition => (
+            format!("the partition {partition}"),
+            "Lower spec.updateStrategy.rollingUpdate.partition to 0, once you have verified the new template.",
+        ),
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "{subject} has {setting}, which leaves {outdated} of its pods on an earlier template"
+    );
+    let template = Suspect::object(kind, metadata, &["spec.template"]);
+    Err(Finding::cause(message, remedy)
+        .stale()
+        .suspecting([template]))
+}
+
 /// Adds a workload to the chain, and finds the settings that keep it from running.
 fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
     let (metadata, deployment) = (&workload.metadata, workload.read::<Deployment>());
@@ -100,19 +151,19 @@ fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
         return Err(Finding::cause(
             format!("{subject} is suspended"),
             format!(r#"`kubectl patch {object} -p '{{"spec":{{"suspend":false}}}}'`"#),
-        ));
+        )
+        .stale()
+        .suspecting([Suspect::object(kind, metadata, &["spec.suspend"])]));
     }
-    if deployment.spec().paused().get() && has_outdated_replicas(workload) {
-        return Err(Finding::cause(
-            format!("the rollout of {subject} is paused"),
-            format!("`kubectl rollout resume {object}`"),
-        ));
+    if kind == "Deployment" {
+        check_held_rollout(kind, workload)?;
     }
     if replicas(workload) == Some(0) {
         return Err(Finding::cause(
             format!("{subject} is scaled to 0 replicas"),
             format!("`kubectl scale {object} --replicas 1`"),
-        ));
+        )
+        .suspecting([Suspect::object(kind, metadata, &["spec.replicas"]).with(Edit::Lowered)]));
     }
     Ok(())
 }
@@ -159,8 +210,27 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, kind: &str, workload: &Object
                     "runs are skipped, as the Job {} still runs and concurrencyPolicy is Forbid",
                     newest.metadata.name
                 ),
-                "See in its log what it waits for. activeDeadlineSeconds ends a Job that hangs.",
-            ));
+                HANGING_JOB,
+            )
+            .stale());
+        }
+        let is_active = |job: &&Object| job.read::<Job>().status().active().get() > 0;
+        let running = 1 + children.iter().filter(is_active).count();
+        if running >= OVERLAPPING_JOBS_MIN {
+            let message = format!(
+                "its runs do not end before the next ones start: {running} of its Jobs are running"
+            );
+            return Err(Finding::cause(message, HANGING_JOB).stale());
+        }
+        let cron_job = workload.read::<CronJob>();
+        if cron_job.spec().concurrency_policy().get() == "Replace"
+            && !cron_job.status().last_successful_time().is_set()
+            && children.is_empty()
+            && events.iter().any(|e| e.reason == "SuccessfulDelete")
+        {
+            return Err(Finding::unknown(
+                "no run has succeeded yet, and with concurrencyPolicy Replace each one that takes too long is ended by the next",
+            ).with_remedy("See in its log what it waits for, or give it a slower schedule."));
         }
     }
     if has_outdated_replicas(workload) {

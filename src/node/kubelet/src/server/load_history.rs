@@ -105,7 +105,8 @@ fn readiness(pod: &Pod) -> Readiness {
 
 fn is_notable(growth: &ContainerCounters) -> bool {
     growth.cpu_us + growth.throttled_us + growth.cpu_wait_us + growth.io_wait_us >= NOTABLE_US
-        || growth.reads + growth.writes + growth.oom_kills > 0
+        || growth.oom_kills > 0
+        || growth.has_io()
 }
 
 impl ContainerHistory {

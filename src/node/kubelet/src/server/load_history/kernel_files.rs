@@ -104,6 +104,20 @@ impl KernelFiles {
             .map(move |id| read(self.proc.join(&id).join("task").join(id).join(file)))
     }
 
+    /// A process includes its threads, and the children that it has waited for.
+    fn process_io_bytes(&self, cgroup: &str) -> u64 {
+        if self.is_cgroup_v2 {
+            return 0;
+        }
+        let ids = self.of_cgroup(cgroup, ("cpu", "cgroup.procs"), "");
+        if ids.lines().count() > THREADS_MAX {
+            return 0;
+        }
+        let files = ids.lines().map(|id| read(self.proc.join(id).join("io")));
+        let bytes = |io: String| proc_field(&io, "read_bytes:") + proc_field(&io, "write_bytes:");
+        files.map(bytes).sum()
+    }
+
     /// Whether a thread is in uninterruptible sleep, as during I/O.
     pub(super) fn is_blocked(&self, cgroup: &str) -> bool {
         // The name of the program, which precedes the state, can have parentheses.
@@ -144,6 +158,7 @@ impl KernelFiles {
             writes: devices().map(|d| d.writes).sum(),
             read_bytes: devices().map(|d| d.read_bytes).sum(),
             written_bytes: devices().map(|d| d.written_bytes).sum(),
+            process_io_bytes: self.process_io_bytes(cgroup),
         }
     }
 

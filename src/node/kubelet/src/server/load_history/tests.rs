@@ -61,6 +61,7 @@ impl Machine {
         };
         machine.write_cgroup("memory/cgroup.procs", "7\n", "cgroup.procs", "7\n");
         machine.write_cgroup("cpu/tasks", "7\n", "cgroup.threads", "7\n");
+        machine.write_cgroup("cpu/cgroup.procs", "7\n", "cgroup.procs", "7\n");
         machine.set_quota(2000);
         machine
     }
@@ -194,6 +195,10 @@ async fn a_pod_has_the_disks_of_its_volumes_and_their_limits() {
         let machine = Machine::new(is_v2, 3600);
         let set_writes = |count: u64| {
             let line = |device| format!("{device} 0 0 0 0 {count} 0 0 {count}00 0 {count}0 0\n");
+            machine.write(
+                "proc/7/io",
+                &format!("read_bytes: 9\nwrite_bytes: {count}000\n"),
+            );
             machine.write("proc/diskstats", &(line("8 0 sda") + &line("8 16 sdb")));
             let (v1, v2) = (
                 format!("8:16 Write {count}\n"),
@@ -241,6 +246,11 @@ async fn a_pod_has_the_disks_of_its_volumes_and_their_limits() {
         };
         assert_eq!(load.containers[0].io_limits, [limit]);
         assert_eq!(load.containers[0].blocked_percent, 100);
+        let counters = load.containers[0].intervals[0].counters;
+        assert_eq!(
+            (counters.writes, counters.process_io_bytes),
+            (3, if is_v2 { 0 } else { 3000 })
+        );
         assert!(machine.history.of_pod("other", "p").await.is_err());
     }
 }

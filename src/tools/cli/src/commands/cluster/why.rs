@@ -10,7 +10,7 @@ use crate::output;
 use crate::program::{Command, Program, block_on};
 use crate::report::{ProblemFound, clean_text, printable};
 
-/// Finds the first cause why an object does not work, and names the remedy
+/// Finds why an object is broken, slow or stale, who has changed it, and the remedy
 #[derive(Debug, clap::Parser)]
 pub(crate) struct WhyCommand {
     /// An object of any kind, as in deploy/web, svc/web or namespace/shop
@@ -29,6 +29,7 @@ pub(crate) struct WhyCommand {
 impl Command for WhyCommand {
     const EXAMPLES: &str = "
         kontiki why deployment/web -n shop  # Why it lacks pods
+        kontiki why ingress/shop  # Why its requests are slow, and since which change
         kontiki why service/database --from web-0  # Why a pod does not reach it
         kontiki why namespace/shop  # What in it does not work, or why it is still terminating";
 
