@@ -22,6 +22,7 @@ pub mod client;
 pub mod controller;
 mod decode;
 pub mod devices;
+pub mod drain;
 pub mod events;
 pub mod fake;
 pub mod history;

@@ -1,17 +1,25 @@
-//! Drains a node as `kubectl drain` does, and has its Node object deleted.
+//! Drains a node, and has its Node object deleted. Unlike `kubectl drain`, it lets the leader
+//! replace the last available pods of Deployments first (see [`kontiki_reconcile::drain`]).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::NODE_LEFT_ANNOTATION;
 use kontiki_api::{ApiError, Reason, model};
+use kontiki_json::Value;
+use kontiki_reconcile::drain::{DrainRequest, DrainStatus, REQUEST_ANNOTATION, STATUS_ANNOTATION};
 use kontiki_reconcile::pod::Pod;
+use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind, if_exists};
 
 /// How often remaining pods are listed, and evictions retried that a disruption budget did not
 /// allow.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How long the leader may take to answer a request, or to release a pod after the request's wait.
+/// Then the pods are evicted anyway, because its controller may be disabled.
+const ANSWER_SECONDS_MAX: i64 = 30;
 
 /// Why a node is not drained.
 #[derive(Debug, thiserror::Error)]
@@ -28,6 +36,9 @@ pub enum DrainError {
         /// The pods, as `namespace/name`.
         pods: String,
     },
+    /// The Node was uncordoned during the drain.
+    #[error("the drain was cancelled: the node is no longer cordoned")]
+    Cancelled,
     /// Some pods are still running.
     #[error(
         "{pods} did not end within {seconds} s (a PodDisruptionBudget may block their eviction); the node stays cordoned: run `kontiki leave` again with a longer \
@@ -73,6 +84,42 @@ fn filter(pod: &Pod) -> DrainFilter {
     }
 }
 
+/// Whether a pod waits for the leader's answer, or for its replacement.
+fn is_held(pod: &Pod, request: DrainRequest, status: Option<&DrainStatus>, now: Timestamp) -> bool {
+    let elapsed_seconds = now.duration_since(request.time).as_secs();
+    let wait_seconds = i64::from(request.wait_seconds);
+    let Some(status) = status else {
+        let owner = pod.metadata.controller();
+        return owner.is_some_and(|o| o.kind == "ReplicaSet")
+            && elapsed_seconds < wait_seconds.min(ANSWER_SECONDS_MAX);
+    };
+    let state = status.pods.get(&pod.metadata.key());
+    state.is_some_and(|s| s.is_held()) && elapsed_seconds < wait_seconds + ANSWER_SECONDS_MAX
+}
+
+/// Replacements get half of the time of a drain. The rest is for the pods to terminate.
+fn new_request(timeout: Duration) -> DrainRequest {
+    DrainRequest {
+        time: Timestamp::now(),
+        wait_seconds: u32::try_from(timeout.as_secs() / 2).unwrap_or(u32::MAX),
+    }
+}
+
+/// The patch of a Node that begins a new request. Without one, it cancels the drain's replacements.
+pub fn request_patch(request: Option<DrainRequest>) -> Value {
+    let text = request.map(|request| Value::serialized(&request).to_string());
+    model!(core_v1::Node, {
+        "metadata": {"annotations": {REQUEST_ANNOTATION: text, STATUS_ANNOTATION: null}},
+    })
+}
+
+/// Returns whether the Node exists.
+async fn patch_node(client: &Client, node: &str, patch: &Value) -> Result<bool, CallError> {
+    // The empty strings are the namespace and the subresource.
+    let patched = client.patch(known::nodes(), ("", node), "", PatchKind::Merge, patch);
+    Ok(if_exists(patched.await)?.is_some())
+}
+
 fn names<'a>(pods: impl Iterator<Item = &'a Pod>) -> String {
     let name = |p: &Pod| format!("{}/{}", p.metadata.namespace, p.metadata.name);
     let all: Vec<String> = pods.map(name).collect();
@@ -86,21 +133,31 @@ fn names<'a>(pods: impl Iterator<Item = &'a Pod>) -> String {
 /// [`DrainError`]; the node stays cordoned.
 pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result<(), DrainError> {
     let cordon = model!(core_v1::Node, {"spec": {"unschedulable": true}});
-    let nodes = known::nodes();
-    // The empty strings are the namespace and the subresource.
-    let cordoned = client.patch(nodes, ("", node), "", PatchKind::Merge, &cordon);
-    if if_exists(cordoned.await)?.is_none() {
+    if !patch_node(client, node, &cordon).await? {
         return Ok(());
     }
+    let pods = pods_of(client, node).await?;
+    let unmanaged = names(pods.iter().filter(|p| filter(p) == DrainFilter::Unmanaged));
+    if !options.force && !unmanaged.is_empty() {
+        return Err(DrainError::Unmanaged { pods: unmanaged });
+    }
+    let request = new_request(options.timeout);
+    patch_node(client, node, &request_patch(Some(request))).await?;
+    let drained = evict_until_empty(client, node, options).await;
+    let ended = patch_node(client, node, &request_patch(None)).await;
+    drained.and(ended.map(drop).map_err(DrainError::from))
+}
+
+async fn evict_until_empty(
+    client: &Client,
+    node: &str,
+    options: DrainOptions,
+) -> Result<(), DrainError> {
     let start = tokio::time::Instant::now();
     let mut logged_count = 0;
     loop {
         let mut pods = pods_of(client, node).await?;
         pods.retain(|p| filter(p) != DrainFilter::Skip);
-        let unmanaged = names(pods.iter().filter(|p| filter(p) == DrainFilter::Unmanaged));
-        if logged_count == 0 && !options.force && !unmanaged.is_empty() {
-            return Err(DrainError::Unmanaged { pods: unmanaged });
-        }
         if pods.is_empty() {
             return Ok(());
         }
@@ -120,13 +177,29 @@ pub async fn drain(client: &Client, node: &str, options: DrainOptions) -> Result
             }
             return Err(DrainError::Timeout { pods, seconds });
         }
-        evict_all(client, &pods).await?;
+        let Some(current) = client.get_opt::<NodeView>(known::nodes(), "", node).await? else {
+            return Ok(());
+        };
+        if !current.spec.unschedulable {
+            return Err(DrainError::Cancelled);
+        }
+        evict_all(client, &released(&current, &pods)).await?;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Asks once for the eviction of the pods of a node, and returns those that are still there. Pods
-/// without a controller are left alone, unless the node leaves for good.
+/// The pods that the Node's annotations do not hold back.
+fn released(node: &NodeView, pods: &[Pod]) -> Vec<Pod> {
+    let request = DrainRequest::of(node);
+    let status = DrainStatus::of(node);
+    let now = Timestamp::now();
+    let is_released = |pod: &&Pod| !request.is_some_and(|r| is_held(pod, r, status.as_ref(), now));
+    pods.iter().filter(is_released).cloned().collect()
+}
+
+/// Takes one step of the drain of a cordoned node, and returns the pods that are still there. Pods
+/// without a controller are left alone, unless the node leaves for good. The Node keeps the state
+/// between the steps, so the caller may change; [`request_patch`] ends the drain.
 ///
 /// # Errors
 /// The API server does not respond, or refuses a call.
@@ -134,12 +207,23 @@ pub async fn evict_pods(
     client: &Client,
     node: &str,
     is_leaving: bool,
+    timeout: Duration,
 ) -> Result<String, CallError> {
     let mut pods = pods_of(client, node).await?;
     pods.retain(|p| {
         filter(p) == DrainFilter::Evict || is_leaving && filter(p) == DrainFilter::Unmanaged
     });
-    evict_all(client, &pods).await?;
+    if pods.is_empty() {
+        return Ok(String::new());
+    }
+    let current: NodeView = client.get(known::nodes(), "", node).await?;
+    let request = new_request(timeout);
+    // A request with another wait is left from an interrupted drain of another client.
+    if DrainRequest::of(&current).is_some_and(|r| r.wait_seconds == request.wait_seconds) {
+        evict_all(client, &released(&current, &pods)).await?;
+    } else if current.spec.unschedulable {
+        patch_node(client, node, &request_patch(Some(request))).await?;
+    }
     Ok(names(pods.iter()))
 }
 
@@ -233,7 +317,7 @@ mod tests {
     use kontiki_json::json;
 
     use kontiki_api::well_known::MIRROR_POD_ANNOTATION;
-    use kontiki_json::Value;
+    use kontiki_reconcile::drain::PodDrainState;
     use kontiki_reconcile::fake::FakeApi;
 
     use super::*;
@@ -265,6 +349,83 @@ mod tests {
         }
         let client = Client::new(api.api(), "test");
         (api, client)
+    }
+
+    /// Cordons the node, and takes the step that writes the request and the one after it.
+    async fn evict_once(client: &Client) -> Result<String, CallError> {
+        patch_node(client, "w1", &json!({"spec": {"unschedulable": true}})).await?;
+        let timeout = Duration::from_secs(600);
+        evict_pods(client, "w1", false, timeout).await?;
+        evict_pods(client, "w1", false, timeout).await
+    }
+
+    fn status(state: PodDrainState) -> DrainStatus {
+        DrainStatus {
+            since: Timestamp::UNIX_EPOCH,
+            pods: [("ns/a".to_owned(), state)].into(),
+        }
+    }
+
+    fn evictions(api: &FakeApi) -> usize {
+        let requests = api.requests();
+        requests
+            .iter()
+            .filter(|r| r.subresource == "eviction")
+            .count()
+    }
+
+    #[test]
+    fn a_pod_is_held_for_a_bounded_time_whatever_the_leader_does() {
+        let request = DrainRequest {
+            time: Timestamp::UNIX_EPOCH,
+            wait_seconds: 300,
+        };
+        for (owner, state, second, expected) in [
+            ("ReplicaSet", None, 29, true),
+            ("ReplicaSet", None, 30, false),
+            ("StatefulSet", None, 0, false),
+            ("ReplicaSet", Some(PodDrainState::Surging), 329, true),
+            ("ReplicaSet", Some(PodDrainState::Surging), 330, false),
+            ("ReplicaSet", Some(PodDrainState::Replaced), 0, false),
+        ] {
+            let pod = kontiki_json::from_value(pod("a", Some(owner))).unwrap();
+            let now = Timestamp::from_second(second).unwrap();
+            let held = is_held(&pod, request, state.map(status).as_ref(), now);
+            assert_eq!(held, expected, "{owner} {state:?} {second}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_pod_is_evicted_once_the_leader_releases_it() {
+        let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
+        api.fail_when(|r| {
+            let busy = || ApiError::new(Reason::TooManyRequests, "a budget");
+            (r.subresource == "eviction").then(|| CallError::Refused(busy()))
+        });
+        assert_eq!(evict_once(&client).await.unwrap(), "ns/a");
+        for (state, expected) in [(PodDrainState::Surging, 0), (PodDrainState::Replaced, 2)] {
+            let text = Value::serialized(&status(state)).to_string();
+            let answer = json!({"metadata": {"annotations": {STATUS_ANNOTATION: text}}});
+            patch_node(&client, "w1", &answer).await.unwrap();
+            evict_once(&client).await.unwrap();
+            assert_eq!(evictions(&api), expected, "{state:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_uncordon_cancels_the_drain_and_its_request() {
+        let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
+        let has_request =
+            |node: &Value| node["metadata"]["annotations"][REQUEST_ANNOTATION].is_string();
+        let uncordon = async {
+            api.wait_for(known::nodes(), "have the request", |n| has_request(&n[0]))
+                .await;
+            patch_node(&client, "w1", &json!({"spec": {"unschedulable": false}})).await
+        };
+        let (drained, _) = tokio::join!(drain(&client, "w1", options(120, false)), uncordon);
+        assert!(matches!(drained, Err(DrainError::Cancelled)), "{drained:?}");
+        assert!(!has_request(&api.objects(known::nodes())[0]));
+        assert_eq!(evictions(&api), 0);
     }
 
     #[test]
@@ -309,7 +470,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn evictions_blocked_by_a_budget_are_retried_until_the_timeout() {
-        let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
+        let (api, client) = cluster(&[pod("a", Some("StatefulSet"))]);
         api.fail_when(|r| {
             let busy = || ApiError::new(Reason::TooManyRequests, "a budget");
             (r.subresource == "eviction").then(|| CallError::Refused(busy()))
@@ -321,11 +482,7 @@ mod tests {
             e.to_string().starts_with("ns/a did not end within 5 s"),
             "{e}"
         );
-        let tries = api
-            .requests()
-            .iter()
-            .filter(|r| r.subresource == "eviction")
-            .count();
+        let tries = evictions(&api);
         assert!(tries > 5, "{tries}");
         drain(&client, "w1", options(5, true))
             .await
@@ -334,7 +491,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_pod_of_a_terminating_namespace_is_waited_for() {
-        let (api, client) = cluster(&[pod("a", Some("ReplicaSet"))]);
+        let (api, client) = cluster(&[pod("a", Some("StatefulSet"))]);
         api.fail_when(|r| {
             let mut error = ApiError::new(Reason::Forbidden, "the namespace is being terminated");
             error.0.causes.push(kontiki_api::Cause {
@@ -344,21 +501,19 @@ mod tests {
             });
             (r.subresource == "eviction").then_some(CallError::Refused(error))
         });
-        let left = evict_pods(&client, "w1", false).await;
+        let left = evict_once(&client).await;
         assert_eq!(left.expect("it is no error"), "ns/a");
     }
 
     #[tokio::test]
     async fn a_refused_eviction_does_not_keep_the_other_pods() {
-        let (api, client) = cluster(&["a", "b"].map(|name| pod(name, Some("ReplicaSet"))));
+        let (api, client) = cluster(&["a", "b"].map(|name| pod(name, Some("StatefulSet"))));
         api.fail_when(|r| {
             let error = || CallError::Refused(ApiError::internal("it has two budgets"));
             (r.subresource == "eviction").then(error)
         });
-        let error = evict_pods(&client, "w1", false).await.expect_err("refused");
+        let error = evict_once(&client).await.expect_err("refused");
         assert!(error.to_string().contains("two budgets"), "{error}");
-        let requests = api.requests();
-        let evictions = requests.iter().filter(|r| r.subresource == "eviction");
-        assert_eq!(evictions.count(), 2);
+        assert_eq!(evictions(&api), 2);
     }
 }

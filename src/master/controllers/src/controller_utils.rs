@@ -7,6 +7,7 @@
 
 mod active_pods;
 mod controller_ref_manager;
+mod draining_pods;
 mod hash;
 mod int_or_percent;
 mod own_writes;
@@ -21,6 +22,9 @@ pub(crate) mod workload_conditions;
 pub(crate) use active_pods::sort_for_deletion;
 pub(crate) use controller_ref_manager::{
     ControllerRefManager, Owner, enqueue_controllers, enqueue_owners_on_change, plan_ownership,
+};
+pub(crate) use draining_pods::{
+    DrainingPods, add_drain_indexer, draining_nodes, has_drain_annotation,
 };
 pub(crate) use hash::name_suffix_hash;
 pub(crate) use int_or_percent::{Rounding, scaled_value};

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use crate::{Controllers, ControllersConfig, controller_names};
 
 /// The resources that each controller writes, apart from events, by controller name.
-const WRITES: [(&str, &str); 53] = [
+const WRITES: [(&str, &str); 55] = [
     ("storage-version-migrator-controller", "every resource"),
     (
         "device-taint-eviction-controller",
@@ -58,6 +58,7 @@ const WRITES: [(&str, &str); 53] = [
         "disruption-controller",
         "poddisruptionbudgets/status, pods/status",
     ),
+    ("drain-surge-controller", "nodes"),
     ("endpoints-controller", "endpoints"),
     ("endpointslice-controller", "endpointslices"),
     ("endpointslice-mirroring-controller", "endpointslices"),
@@ -111,6 +112,10 @@ const WRITES: [(&str, &str); 53] = [
         "persistentvolumeclaims, persistentvolumeclaims/status",
     ),
     ("pod-garbage-collector-controller", "pods, pods/status"),
+    (
+        "reload-controller",
+        "deployments, statefulsets, daemonsets and their status, secrets",
+    ),
     ("replicaset-controller", "pods, replicasets/status"),
     (
         "replicationcontroller-controller",

@@ -38,6 +38,8 @@ pub mod admissionregistration {
 pub mod apps {
     pub mod daemonset;
     pub mod deployment;
+    pub mod drain_surge;
+    pub mod reload;
     pub mod replicaset;
     pub mod statefulset;
 }
@@ -159,7 +161,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use context::ControllerContext;
 
 use crate::admissionregistration::validatingadmissionpolicystatus;
-use crate::apps::{daemonset, deployment, replicaset, statefulset};
+use crate::apps::{daemonset, deployment, drain_surge, reload, replicaset, statefulset};
 use crate::autoscaling::horizontalpodautoscaler;
 use crate::batch::{cronjob, job, ttl_after_finished};
 use crate::certificates::{
@@ -303,6 +305,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("deployment-controller", Plain(deployment::start)),
     ("device-taint-eviction-controller", Plain(device_taint_eviction::start)),
     ("disruption-controller", Plain(disruption::start)),
+    ("drain-surge-controller", Plain(drain_surge::start)),
     ("endpoints-controller", Configured(|context, config, _| endpoints::start(context, config.find_silent_nodes.clone()))),
     ("endpointslice-controller", Configured(|context, config, _| endpointslice::start(context, config.find_silent_nodes.clone()))),
     ("endpointslice-mirroring-controller", Plain(endpointslicemirroring::start)),
@@ -330,6 +333,7 @@ const CONTROLLERS: &[(&str, StartController)] = &[
     ("persistentvolumeclaim-protection-controller", Plain(volume_protection::start_for_claims)),
     ("pod-garbage-collector-controller", Plain(pod_garbage_collector::start)),
     ("podcertificaterequest-cleaner-controller", Plain(podcertificaterequest_cleaner::start)),
+    ("reload-controller", Plain(reload::start)),
     ("replicaset-controller", Plain(replicaset::start)),
     ("replicationcontroller-controller", Plain(replicationcontroller::start)),
     ("resourceclaim-controller", Plain(resourceclaim::start)),

@@ -15,6 +15,7 @@ use kontiki_json::Value;
 use kontiki_membership::join_request::format_member_id;
 use kontiki_monitoring::member_problem;
 use kontiki_raft::{MemberRole, MemberStatus};
+use kontiki_reconcile::drain::{REQUEST_ANNOTATION, STATUS_ANNOTATION};
 use kontiki_reconcile::views::NodeView as Node;
 use kontiki_reconcile::{CallError, Client, ListParams, PatchKind};
 
@@ -38,13 +39,16 @@ pub(crate) fn is_cordoned_for_reboot(node: &Node) -> bool {
     node.metadata.annotations.contains_key(CORDON_ANNOTATION)
 }
 
-/// The patch that begins or ends the drain for a reboot.
+/// The patch that begins or ends the drain for a reboot. Both end any earlier request for
+/// replacements, also on a Node that stays cordoned.
 pub(crate) fn cordon_patch(node: &Node, is_cordoned: bool) -> Value {
     let before = node.metadata.annotations.get(CORDON_ANNOTATION);
     let was_cordoned = before.is_some_and(|value| value == "true");
     let annotation = is_cordoned.then(|| node.spec.unschedulable.to_string());
     model!(core_v1::Node, {
-        "metadata": {"annotations": {CORDON_ANNOTATION: annotation}},
+        "metadata": {"annotations": {
+            CORDON_ANNOTATION: annotation, REQUEST_ANNOTATION: null, STATUS_ANNOTATION: null,
+        }},
         "spec": {"unschedulable": is_cordoned || was_cordoned},
     })
 }

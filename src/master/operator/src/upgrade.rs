@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use kontiki_api::catalogue;
 use kontiki_api::object::{name, namespace};
 use kontiki_base::{error_chain, files};
+use kontiki_controllers::apps::drain_surge::is_met_by_surge;
 use kontiki_json::Value;
 use kontiki_machine::release::{MANIFEST_FILE, ReleaseManifest, SIGNATURE_FILE};
 use kontiki_model::metadata;
-use kontiki_model::policy_v1::PodDisruptionBudget;
+use kontiki_model::policy_v1::PodDisruptionBudgetStatus;
 use kontiki_pushedimages::release::{
     DOCUMENT_BYTES_MAX, ReleaseFiles, SignedManifest, UPGRADE_FILES,
 };
+use kontiki_reconcile::views::PodDisruptionBudget;
 use kontiki_reconcile::{CallError, Client, ListParams};
 
 use crate::download::download;
@@ -133,19 +135,21 @@ impl Operator {
     async fn blocking_budgets(client: &Client) -> Result<Vec<String>, CallError> {
         let resource = catalogue::by_name("policy", "v1", "poddisruptionbudgets")
             .expect("it is in the catalogue");
-        let budgets: Vec<Value> = client.list(resource, ListParams::default()).await?;
-
-        let blocking = budgets.iter().filter(|b| {
-            let status = PodDisruptionBudget::of(b).status();
-            status.disruptions_allowed().get() == 0 && status.current_healthy().get() > 0
-        });
-        let obstacles = blocking.map(|b| {
-            format!(
-                "the PodDisruptionBudget {} allows no eviction, and would block a drain",
-                qualified_name(b)
-            )
-        });
-        Ok(obstacles.collect())
+        let budgets: Vec<PodDisruptionBudget> =
+            client.list(resource, ListParams::default()).await?;
+        let mut obstacles = Vec::new();
+        for budget in &budgets {
+            let status = PodDisruptionBudgetStatus::of(&budget.status);
+            let blocks =
+                status.disruptions_allowed().get() == 0 && status.current_healthy().get() > 0;
+            if blocks && !is_met_by_surge(client, budget).await? {
+                obstacles.push(format!(
+                    "the PodDisruptionBudget {} allows no eviction, and would block a drain",
+                    budget.metadata.key()
+                ));
+            }
+        }
+        Ok(obstacles)
     }
 
     /// Downloads the releases to this master, and takes a snapshot. Returns its name.

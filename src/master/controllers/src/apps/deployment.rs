@@ -28,6 +28,7 @@ use crate::views::{Deployment, Pod, ReplicaSet};
 use crate::writes::is_namespace_terminating;
 
 use annotations::REVISION;
+pub(crate) use limits::max_replicas;
 pub use plan::{DeploymentCommand, DeploymentPlan, plan};
 use revision::{POD_TEMPLATE_HASH, find_new_replica_set, replica_set_name};
 

@@ -16,14 +16,15 @@ use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
 use kontiki_api::core_v1::ConditionStatus;
 use kontiki_api::model;
+use kontiki_reconcile::drain::PodDrainState;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, queue_of_keys};
 use crate::controller_utils::workload_conditions;
 use crate::controller_utils::{
-    ControllerRefManager, Owner, PodControl, ReconcileThrottle, add_pod_indexers, controlled_by,
-    enqueue_owners_on_change, orphan_pods, pod_from_template, slow_start_batch,
+    ControllerRefManager, DrainingPods, Owner, PodControl, ReconcileThrottle, add_pod_indexers,
+    controlled_by, enqueue_owners_on_change, orphan_pods, pod_from_template, slow_start_batch,
 };
 use crate::views::{Condition, Pod, ReplicaSet};
 use crate::writes::is_namespace_terminating;
@@ -50,6 +51,7 @@ struct ReplicaSetController {
     sets: CachedClient<ReplicaSet>,
     pods: CachedClient<Pod>,
     pod_control: PodControl,
+    draining_pods: DrainingPods,
     throttle: ReconcileThrottle<ControllerKey>,
     context: ControllerContext,
 }
@@ -73,8 +75,15 @@ pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
     let pod_control = PodControl::new(&pods, context.recorder(kind.event_component));
     let queue = queue_of_keys(&sets);
     enqueue_owners_on_change(&pods, &queue, &sets, ReplicaSet::selector);
+    let q = queue.clone();
+    let draining_pods = DrainingPods::watch(context, move |pod| {
+        if let Some(owner) = pod.metadata.controller() {
+            q.add((pod.metadata.namespace.clone(), owner.name.clone()));
+        }
+    });
     let controller = ReplicaSetController {
         kind,
+        draining_pods,
         pod_control,
         sets,
         pods,
@@ -91,7 +100,11 @@ impl Reconciler<ControllerKey> for ReplicaSetController {
     }
 
     async fn reconcile(&self, key: &ControllerKey) -> Result<Action, CallError> {
-        tokio::join!(self.sets.wait_for_sync(), self.pods.wait_for_sync());
+        tokio::join!(
+            self.sets.wait_for_sync(),
+            self.pods.wait_for_sync(),
+            self.draining_pods.wait_for_sync()
+        );
         if let Some(delay) = self.throttle.remaining_delay(key) {
             return Ok(Action::RequeueAfter(delay));
         }
@@ -101,11 +114,15 @@ impl Reconciler<ControllerKey> for ReplicaSetController {
         let owned = controlled_by(&self.pods, &set.metadata.uid);
         let orphans = orphan_pods(&self.pods, &key.0);
         let related = self.related_pods(&set);
+        let replaced = self
+            .draining_pods
+            .select(&owned, PodDrainState::has_replacement);
         let plan = {
             let observed = ObservedPods {
                 owned: &owned,
                 orphans: &orphans,
                 related: &related,
+                replaced: &replaced,
                 expected_deletions: &self.pod_control.expected_deletions(),
             };
             plan(&set, &observed, self.context.clock.now())

@@ -16,9 +16,10 @@ use kontiki_reconcile::{
 use self::plan::{Operation, Subsets};
 use crate::cached_client::CachedClient;
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
-use crate::controller_utils::{OwnWrites, ReconcileThrottle};
+use crate::controller_utils::{DrainingPods, OwnWrites, ReconcileThrottle};
 use crate::discovery::endpoint_utils::{
     enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
+    watch_draining_pods,
 };
 use crate::discovery::last_results::LastResults;
 use crate::discovery::silent_nodes::{FindSilentNodes, SilentNodes};
@@ -37,6 +38,7 @@ struct EndpointsController {
     own_writes: OwnWrites,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
+    draining_pods: DrainingPods,
     /// The subsets, and the resourceVersion of the object that has them.
     stored: LastResults<(Subsets, String)>,
 }
@@ -58,6 +60,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         own_writes,
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
+        draining_pods: watch_draining_pods(context, &queue),
         stored: LastResults::default(),
     };
     context.run(&queue, WORKERS, controller);
@@ -73,6 +76,7 @@ impl Reconciler<ControllerKey> for EndpointsController {
         tokio::join!(
             self.services.wait_for_sync(),
             self.pods.wait_for_sync(),
+            self.draining_pods.wait_for_sync(),
             self.endpoints.wait_for_sync()
         );
         if let Some(delay) = self.throttle.remaining_delay(key) {
@@ -99,6 +103,7 @@ impl Reconciler<ControllerKey> for EndpointsController {
         self.throttle
             .select(key, &mut pods, |p| selects(&service, p));
         pods.retain(|p| should_pod_be_in_endpoints(p));
+        self.draining_pods.mark_withdrawn(&mut pods);
         self.silent_nodes.mark_not_ready(&mut pods);
         let pod_count = pods.len();
         let subsets = Subsets::new(&service, pods);

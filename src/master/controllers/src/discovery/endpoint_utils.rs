@@ -1,11 +1,12 @@
 //! Shared code of the Endpoints and EndpointSlice controllers (upstream's
 //! `pkg/controller/util/endpoint`).
 
+use kontiki_api::catalogue::known;
 use kontiki_api::core_v1::ServiceType;
 use kontiki_reconcile::{Informer, InformerEvent, WorkQueue};
 
-use crate::context::{ControllerKey, key_of};
-use crate::controller_utils::{add_selector_indexer, possibly_selecting};
+use crate::context::{ControllerContext, ControllerKey, key_of};
+use crate::controller_utils::{DrainingPods, add_selector_indexer, possibly_selecting};
 use crate::views::{Pod, Service};
 
 /// Enqueues the Services that select a pod when a change of the pod affects its endpoint.
@@ -50,6 +51,18 @@ pub(crate) fn enqueue_services_selecting(
             queue.add(key_of(&service.metadata));
         }
     }
+}
+
+/// Enqueues the Services of a pod when a drain withdraws it, or is cancelled.
+pub(crate) fn watch_draining_pods(
+    context: &ControllerContext,
+    queue: &WorkQueue<ControllerKey>,
+) -> DrainingPods {
+    let services = context.informer::<Service>(known::services());
+    let queue = queue.clone();
+    DrainingPods::watch(context, move |pod| {
+        enqueue_services_selecting(&queue, &services, pod);
+    })
 }
 
 fn endpoint_differs(old: &Pod, new: &Pod) -> bool {

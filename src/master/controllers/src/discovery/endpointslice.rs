@@ -19,11 +19,11 @@ use parking_lot::Mutex;
 
 use crate::context::{ControllerContext, ControllerKey, key_of, queue_of_keys};
 use crate::controller_utils::{
-    OwnWrites, Owner, ReconcileThrottle, add_node_indexer, pods_on_node,
+    DrainingPods, OwnWrites, Owner, ReconcileThrottle, add_node_indexer, pods_on_node,
 };
 use crate::discovery::endpoint_utils::{
     enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
-    should_pod_be_in_endpoints,
+    should_pod_be_in_endpoints, watch_draining_pods,
 };
 use crate::discovery::last_results::LastResults;
 use crate::discovery::managed_endpointslices::{ManagedEndpointSlices, services_of};
@@ -48,6 +48,7 @@ struct EndpointSliceController {
     recorder: EventRecorder,
     throttle: ReconcileThrottle<ControllerKey>,
     silent_nodes: SilentNodes,
+    draining_pods: DrainingPods,
     computed: LastResults<Computed>,
     /// Counts the changes of nodes' zones.
     zones_version: Arc<AtomicU64>,
@@ -97,6 +98,7 @@ pub fn start(context: &ControllerContext, find_silent_nodes: Option<FindSilentNo
         recorder: context.recorder("endpoint-slice-controller"),
         throttle: ReconcileThrottle::default(),
         silent_nodes: SilentNodes::start(context, find_silent_nodes, &queue),
+        draining_pods: watch_draining_pods(context, &queue),
         computed: LastResults::default(),
         zones_version,
         hint_results: Mutex::default(),
@@ -158,6 +160,7 @@ impl Reconciler<ControllerKey> for EndpointSliceController {
         self.throttle
             .select(key, &mut pods, |p| selects(&service, p));
         pods.retain(|p| should_pod_be_in_endpoints(p));
+        self.draining_pods.mark_withdrawn(&mut pods);
         self.silent_nodes.mark_not_ready(&mut pods);
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(node_zone);
         let slices = self.slices.for_service(key);

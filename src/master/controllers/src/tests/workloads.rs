@@ -2,10 +2,12 @@
 //! in place of a kubelet.
 
 use super::fixture;
+mod drains;
 // Workloads with many pods.
 mod large_sets;
 mod leader_changes;
 mod lost_nodes;
+mod reloads;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 

@@ -9,6 +9,11 @@ import { counted } from "./parts";
 import { apiPath, byId, list, may, ROLLED_OUT, selectorText, WORKLOADS, type Resource } from "./resources";
 
 const DRAIN_INTERVAL_MS = 2000;
+/** The annotations and the limits of a drain, as in `kontiki_reconcile::drain` and `kontiki_join::drain`. */
+const DRAIN_REQUEST = "kontiki.dev/drain";
+const DRAIN_STATUS = "kontiki.dev/drain-status";
+const REPLACEMENT_WAIT_SECONDS = 300;
+const ANSWER_SECONDS_MAX = 30;
 const MACHINES = "machines.kontiki.dev";
 /** The consequences are looked up for so many objects, and name so many others. */
 const IMPACTS_MAX = 20;
@@ -58,9 +63,26 @@ async function podsThatWait(node: string): Promise<string> {
   return pods.length ? `. These wait for their local volumes, unless you first run kontiki volume move --from ${node}: ${names(pods)}` : "";
 }
 
-async function drain(path: string, node: string, { report, signal }: Confirmed) {
+/** Whether a pod waits for the leader's answer to the drain, or for its replacement. */
+function isHeld(pod: KubeObject, node: KubeObject, elapsedSeconds: number): boolean {
+  const status = node.metadata.annotations?.[DRAIN_STATUS];
+  if (!status) return elapsedSeconds < ANSWER_SECONDS_MAX && !!pod.metadata.ownerReferences?.some((o) => o.kind === "ReplicaSet");
+  const state = JSON.parse(status).pods[qualifiedName(pod)];
+  const isReleased = !state || ["Replaced", "Overdue", "Unreplaceable"].includes(state);
+  return !isReleased && elapsedSeconds < REPLACEMENT_WAIT_SECONDS + ANSWER_SECONDS_MAX;
+}
+
+async function drain(path: string, node: string, confirmed: Confirmed) {
+  const request = (value: string | null) => patch(path, { metadata: { annotations: { [DRAIN_REQUEST]: value, [DRAIN_STATUS]: null } } });
+  await request(JSON.stringify({ time: new Date(), waitSeconds: REPLACEMENT_WAIT_SECONDS }));
+  await evictUntilEmpty(path, node, confirmed).finally(() => request(null));
+}
+
+async function evictUntilEmpty(path: string, node: string, { report, signal }: Confirmed) {
+  const start = Date.now();
   for (;;) {
-    if (!(await call(path, { signal })).spec.unschedulable) throw new Error("The node was uncordoned.");
+    const current = await call(path, { signal });
+    if (!current.spec.unschedulable) throw new Error("The node was uncordoned.");
     const left = await evictable(node);
     if (!left.length) return;
     const running = left.filter((pod) => !pod.metadata.deletionTimestamp);
@@ -70,6 +92,10 @@ async function drain(path: string, node: string, { report, signal }: Confirmed) 
     let obstacle = "";
     for (const pod of running) {
       signal.throwIfAborted();
+      if (isHeld(pod, current, (Date.now() - start) / 1000)) {
+        obstacle = `${qualifiedName(pod)} waits for its replacement.`;
+        continue;
+      }
       const { namespace, name } = pod.metadata;
       const eviction = { apiVersion: "policy/v1", kind: "Eviction", metadata: { namespace, name } };
       await post(`${apiPath(byId("pods")!, namespace, name)}/eviction`, eviction).catch((error) => {
@@ -165,7 +191,8 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
       },
     mayPatch("nodes") && {
       title: "Drain",
-      effect: "A drain cordons the node, and evicts its pods as their budgets allow. Their emptyDir volumes are lost.",
+      effect:
+        "A drain cordons the node, and evicts its pods as their budgets allow. The only pod of a Deployment is replaced first. The pods' emptyDir volumes are lost.",
       isDanger: true,
       impact: async (node) => (await podsOnNode(node, "evicts")) + (await podsThatWait(node.metadata.name)),
       // Otherwise pods would move to a node that is drained next.

@@ -1,5 +1,7 @@
 //! Executes the actions and tasks of a plan. It decides nothing.
 
+use std::time::Duration;
+
 use kontiki_api::catalogue::known;
 use kontiki_api::model;
 use kontiki_base::error_chain;
@@ -246,7 +248,13 @@ impl ClusterController {
                 machine,
                 is_removal,
             } => {
-                let state = drain_state(self.drain(machine, is_removal).await);
+                let seconds = inventory.config.spec.rollout.drain_timeout_seconds;
+                let timeout = Duration::from_secs(seconds.into());
+                let remaining = async {
+                    self.cordon(machine).await?;
+                    drain::evict_pods(client, &machine.name, is_removal, timeout).await
+                };
+                let state = drain_state(remaining.await);
                 results
                     .drains
                     .insert((machine.name.clone(), is_removal), state);
@@ -296,13 +304,6 @@ impl ClusterController {
             merge_patch(&self.client, known::nodes(), &machine.name, &cordon).await?;
         }
         Ok(())
-    }
-
-    async fn drain(&self, machine: &KnownMachine, is_removal: bool) -> Result<String, CallError> {
-        if is_removal {
-            self.cordon(machine).await?;
-        }
-        drain::evict_pods(&self.client, &machine.name, is_removal).await
     }
 }
 

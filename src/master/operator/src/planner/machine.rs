@@ -9,7 +9,9 @@ use kontiki_api::{conditions, model};
 use kontiki_cluster::reasons::RemainingPods;
 use kontiki_cluster::rollout::{DrainState, MachinePlan, Progress};
 use kontiki_cluster::{API_VERSION, Machine, MachineStatus, REMOVE_ANNOTATION};
+use kontiki_join::drain::request_patch;
 use kontiki_raft::MemberRole;
+use kontiki_reconcile::drain::DrainRequest;
 
 use super::evacuation::{self, Evacuation};
 use super::plan::{Inventory, MachineAction, Notice, Step, Task, require};
@@ -179,10 +181,18 @@ pub(super) fn update(
     let now = inventory.time;
     match &removal {
         Some(end @ Removal::NotAllowed) => {
-            return vec![
+            // The annotation may have been removed during the drain.
+            if let Some(node) = &machine.node
+                && DrainRequest::of(node).is_some()
+                && !is_cordoned_for_reboot(node)
+            {
+                actions.push(MachineAction::PatchNode(request_patch(None)));
+            }
+            actions.extend([
                 SetFinalizer(false),
                 Notify(Notice::Warning("NotRemoved", end.to_string())),
-            ];
+            ]);
+            return actions;
         }
         Some(end @ Removal::Complete) => {
             actions.extend(machine.node.as_ref().map(|_| MachineAction::DeleteNode));

@@ -69,7 +69,7 @@ pub(crate) enum Task<'a> {
     PrepareUpgrade {
         takes_snapshot: bool,
     },
-    /// Evicts pods. For a removal, it cordons the Node first.
+    /// Cordons the Node, and evicts the pods that do not wait for a replacement.
     Drain {
         machine: &'a KnownMachine,
         is_removal: bool,

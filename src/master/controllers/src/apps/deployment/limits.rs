@@ -50,7 +50,7 @@ pub(super) fn rolling_limits(deployment: &Deployment) -> RollingLimits {
 }
 
 /// The maximum number of pods of all ReplicaSets together during a rollout.
-pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
+pub(crate) fn max_replicas(deployment: &Deployment) -> i32 {
     deployment
         .replicas()
         .saturating_add(rolling_limits(deployment).surge)

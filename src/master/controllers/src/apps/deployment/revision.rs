@@ -10,6 +10,7 @@ use kontiki_model::metadata_mut;
 use super::annotations::{
     DESIRED_REPLICAS, MAX_REPLICAS, REVISION, REVISION_HISTORY, int_annotation,
 };
+use crate::apps::reload;
 use crate::controller_utils::name_suffix_hash;
 use crate::views::{Deployment, ReplicaSet};
 
@@ -20,13 +21,15 @@ const NAME_BYTES_MAX: usize = 253;
 /// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub(super) const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const ANNOTATIONS_NOT_COPIED: [&str; 6] = [
+const ANNOTATIONS_NOT_COPIED: [&str; 7] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     REVISION_HISTORY,
     DESIRED_REPLICAS,
     MAX_REPLICAS,
     "deprecated.deployment.rollback.to",
+    // `kubectl rollout undo` would bring back an outdated record.
+    reload::RECORD_ANNOTATION,
 ];
 
 /// The revision of a ReplicaSet; 0 if it has none.

@@ -2,7 +2,7 @@
 //! No I/O.
 
 use std::cmp::Ordering;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub struct ObservedPods<'a> {
     pub orphans: &'a [Arc<Pod>],
     /// Pods of the other ReplicaSets of the same Deployment.
     pub related: &'a [Arc<Pod>],
+    /// Uids of pods that get a replacement before a drain evicts them.
+    pub replaced: &'a BTreeSet<String>,
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
 }
@@ -82,6 +84,11 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
     let mut active = ownership.owned;
     active.extend(ownership.adopt);
     let replicas = usize::try_from(set.replicas()).unwrap_or(0);
+    let requeue_after = time_until_next_available(set, &active, now);
+    // A ReplicaSet that is scaled to zero does not wait for the eviction.
+    if replicas > 0 {
+        active.retain(|pod| !observed.replaced.contains(&pod.metadata.uid));
+    }
     match active.len().cmp(&replicas) {
         Ordering::Less => {
             let missing = replicas - active.len();
@@ -89,7 +96,7 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
         }
         Ordering::Greater => {
             let excess = active.len() - replicas;
-            let mut ranked = active.clone();
+            let mut ranked = active;
             sort_for_deletion(&mut ranked, observed.related, now);
             ranked.truncate(excess.min(BURST_REPLICAS));
             commands.push(ReplicaSetCommand::Delete(ranked));
@@ -98,7 +105,7 @@ pub fn plan(set: &ReplicaSet, observed: &ObservedPods<'_>, now: Timestamp) -> Re
     }
     ReplicaSetPlan {
         commands,
-        requeue_after: time_until_next_available(set, &active, now),
+        requeue_after,
     }
 }
 
@@ -206,6 +213,7 @@ mod tests {
             owned: &owned_pods,
             orphans,
             related: &[],
+            replaced: &BTreeSet::from(["replaced".to_owned()]),
             expected_deletions: &expected_deletions,
         };
         let names = |p: &[Arc<Pod>]| {
@@ -241,6 +249,15 @@ mod tests {
             planned_commands(&replica_set(10_000), &[], &[], &[]),
             ["create 500"]
         );
+    }
+
+    #[test]
+    fn a_pod_that_a_drain_replaces_runs_beside_the_replicas() {
+        let pods = [pod("replaced", |_| {}), pod("new", |p| p.ready = false)];
+        let planned = |replicas, pods| planned_commands(&replica_set(replicas), pods, &[], &[]);
+        assert_eq!(planned(1, &pods[..1]), ["create 1"]);
+        assert!(planned(1, &pods).is_empty());
+        assert_eq!(planned(0, &pods), ["delete new replaced"]);
     }
 
     #[test]
@@ -328,6 +345,7 @@ mod tests {
             owned: &owned_pods,
             orphans: &[],
             related: &[],
+            replaced: &BTreeSet::new(),
             expected_deletions: &HashSet::new(),
         };
         assert_eq!(

@@ -17,7 +17,7 @@ use super::start_controllers;
 
 /// A wall clock that advances with the paused clock of the Tokio runtime.
 #[derive(Debug)]
-struct RuntimeClock(Instant);
+pub(super) struct RuntimeClock(pub(super) Instant);
 
 impl Clock for RuntimeClock {
     fn now(&self) -> Timestamp {
