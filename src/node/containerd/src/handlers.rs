@@ -120,6 +120,19 @@ pub(crate) async fn choose_default(handlers: &Handlers, containerd: &Path) -> &'
     }
 }
 
+/// Warns of a handler for containerd's own shim, in whose place containerd 1 finds Kontiki's.
+pub(crate) async fn check_stock_shim(handlers: &Handlers, containerd: &Path) {
+    let is_stock = |(_, binary): &(&String, &PathBuf)| binary.ends_with(crate::shim::STOCK_NAME);
+    if let Some((handler, _)) = handlers.iter().find(is_stock)
+        && version_in(&print_version(containerd).await.unwrap_or_default()).first() == Some(&1)
+    {
+        tracing::warn!(
+            handler,
+            "the pods of this runtime get Kontiki's shim: containerd's own needs containerd 2"
+        );
+    }
+}
+
 async fn print_version(binary: &Path) -> Result<String, String> {
     let mut command = tokio::process::Command::new(binary);
     let output = tokio::time::timeout(

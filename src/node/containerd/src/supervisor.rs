@@ -67,6 +67,7 @@ impl Containerd {
             let name = handlers::choose_default(&config.handlers, &config.binary).await;
             config.default_handler = Some(name.to_owned());
         }
+        handlers::check_stock_shim(&config.handlers, &config.binary).await;
         if let Some(warning) = kontiki_host::selinux::warning() {
             tracing::warn!("{warning}");
         }
