@@ -6,6 +6,7 @@ pub(crate) mod control_plane;
 pub(crate) mod controller_runtime;
 pub(crate) mod duplicate;
 mod epoch;
+mod history;
 pub(crate) mod store;
 mod volume_copies;
 
@@ -344,6 +345,7 @@ async fn start_components(
         custom_endpoints: Some(Arc::new(endpoints)),
         dashboard: (config.api.dashboard == DashboardMode::On).then_some(kontiki_dashboard::file),
         explain: Some(|api, query| Box::pin(kontiki_why::answer(api, query))),
+        history_retention: history::follow_retention(node, store.clone(), tasks)?,
         audit: documents.audit,
         served_version,
         memory: opened.memory.clone(),

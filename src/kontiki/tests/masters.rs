@@ -43,6 +43,7 @@ async fn start_master(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         served_version: kontiki_api::ServedVersion::default(),
         dashboard: None,
         explain: None,
+        history_retention: tokio::sync::watch::channel(Duration::from_hours(1)).1,
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&identity).expect("it is usable"),

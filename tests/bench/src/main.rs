@@ -29,6 +29,7 @@ const PARTS: &[&str] = &[
     "server",
     "instructions",
     "definitions",
+    "history",
     "steps",
     "node",
     "worker",
@@ -196,6 +197,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "instructions" => server::instructions::run(programs, &o.dir, print),
         // An API server with 1,000 CustomResourceDefinitions.
         "definitions" => server::run_definitions(programs, print),
+        "history" => server::history::run(&o.kontiki, print),
         // Single steps of an API request (RBAC, encryption); unrelated to the option `--steps`.
         "steps" => run_example("step_costs"),
         "scheduler" => run_example("scheduling_throughput"),

@@ -17,6 +17,7 @@ use under_test::{BASELINE, ServerUnderTest};
 
 mod admission;
 mod crds;
+pub mod history;
 pub mod instructions;
 mod objects;
 mod requests;
@@ -41,6 +42,7 @@ enum Operations {
     All,
     Reads,
     Get,
+    Writes,
 }
 
 /// Runs the measurements and prints them line by line.
@@ -159,6 +161,9 @@ async fn measure_round(
     operations: Operations,
 ) -> Result<Round> {
     let mut load = LoadClients::connect(server, client, collection).await?;
+    if operations == Operations::Writes {
+        return Ok(load.create_update_delete().await?.into());
+    }
     let mut round = vec![("get", load.get().await?)];
     if operations == Operations::All {
         round.extend(load.create_update_delete().await?);

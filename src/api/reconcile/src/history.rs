@@ -17,7 +17,7 @@ pub struct HistoryQuery {
     pub kind: String,
     /// The name of the objects. It needs a kind.
     pub name: String,
-    /// The name of the user.
+    /// The name of the user who made the changes.
     pub user: String,
     /// Changes after this time.
     pub since: Option<Timestamp>,
@@ -25,7 +25,7 @@ pub struct HistoryQuery {
     pub before: Option<u64>,
     /// The size of the page; by default 50, and at most 1,000.
     pub limit: Option<usize>,
-    /// Whether [`Change::before`] is wanted.
+    /// Whether [`Change::before`] and [`Change::after`] are wanted.
     pub has_objects: bool,
     /// Whether the values of Secrets and Addons are wanted.
     pub has_secrets: bool,
@@ -114,6 +114,9 @@ pub struct Change {
     /// The object before an update or a deletion, if it was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub before: Option<Value>,
+    /// The object after an update, if it was asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub after: Option<Value>,
     /// Whether an administrator has erased the contents of the change.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_erased: bool,

@@ -84,6 +84,8 @@ pub struct ApiServerConfig {
     pub dashboard: Option<DashboardFiles>,
     /// `None` gives no explanations.
     pub explain: Option<Explain>,
+    /// How long the history keeps changes; zero keeps none.
+    pub history_retention: tokio::sync::watch::Receiver<std::time::Duration>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,
     /// The version of Kubernetes to serve. It can change while the server runs.

@@ -30,6 +30,7 @@ use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::egress::aggregator::Aggregator;
 use crate::egress::resource_metrics::ResourceMetrics;
 use crate::egress::streams::{self, StreamUpstream};
+use crate::engine::history::recorded_client;
 use crate::engine::options::{DeleteOptions, WriteOptions, WriteVerb};
 use crate::engine::patches::Patch;
 use crate::engine::request::{RequestQuery, ResourcePath};
@@ -302,6 +303,7 @@ impl Dispatcher {
             context: RequestContext::new(request.user, write_options(&request, verb)?)
                 .with_timeout(query.timeout())
                 .with_fence(request.fence)
+                .with_client(recorded_client(path, query, request.user_agent))
                 .with_audit(request.audit),
             large_write: OnceLock::new(),
         };

@@ -15,6 +15,7 @@ use kontiki_cost::Mutex;
 use kontiki_json::Value;
 use kontiki_raft::{Store, StoreError};
 use kontiki_storage::encryption;
+use kontiki_storage::history::History;
 use kontiki_storage::keys;
 use kontiki_storage::stored;
 use tokio::time::Instant;
@@ -47,6 +48,7 @@ mod create;
 mod delete;
 mod eviction;
 pub(crate) mod fence;
+pub(crate) mod history;
 mod large_requests;
 mod list;
 pub(crate) mod managed_fields;
@@ -104,6 +106,8 @@ pub(crate) struct RequestContext<'a> {
     /// store key that names the leader (see `engine/fence.rs`). Their writes are rejected once
     /// another master has written that key.
     pub(crate) fence: Option<u64>,
+    /// The client's name in the history; `None` if the writes are left out of it.
+    client: Option<&'a str>,
     /// The deadline for webhook calls.
     deadline: Instant,
     /// The time spent waiting for webhooks, in nanoseconds.
@@ -128,6 +132,7 @@ impl<'a> RequestContext<'a> {
             user,
             options,
             fence: None,
+            client: None,
             deadline: Instant::now() + request::REQUEST_TIME_MAX,
             webhook_time_ns: AtomicU64::new(0),
             is_refused_by_webhook: AtomicBool::new(false),
@@ -156,6 +161,18 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn with_fence(mut self, fence: Option<u64>) -> RequestContext<'a> {
         self.fence = fence;
         self
+    }
+
+    /// Lets the history have the writes of this context.
+    pub(crate) fn with_client(mut self, client: Option<&'a str>) -> RequestContext<'a> {
+        self.client = client;
+        self
+    }
+
+    /// The context of a further write that the request causes.
+    fn follow_up(&self, user: &'a UserInfo, options: WriteOptions) -> RequestContext<'a> {
+        let call = RequestContext::new(user, options);
+        call.with_fence(self.fence).with_client(self.client)
     }
 
     /// Limits the time that webhooks may take in all.
@@ -272,6 +289,7 @@ pub(crate) struct WriteResult {
 /// Runs the verbs of all kinds on one master.
 pub(crate) struct Engine {
     store: Arc<dyn Store>,
+    pub(crate) history: Arc<History>,
     kinds: ServedKinds,
     authorizer: Authorizer,
     admission: AdmissionChain,
@@ -321,6 +339,11 @@ impl Engine {
         );
         Engine {
             watch_replayer: watch::WatchReplayer::new(store.clone()),
+            history: History::new(
+                store.clone(),
+                clock.clone(),
+                config.history_retention.clone(),
+            ),
             store,
             kinds,
             converter: Arc::new(converter),

@@ -15,6 +15,7 @@ use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, Reason, Resource, UserInfo};
 use kontiki_base::logging::clipped;
 use kontiki_raft::ObserverRegistration;
+use kontiki_reconcile::history::{HistoryPage, HistoryQuery};
 use kontiki_reconcile::{
     Api, CallError, ExtensionResources, ListPage, ListParams, Request, Verb, WatchEvent,
     WatchParams, WatchStream,
@@ -224,6 +225,11 @@ impl Api for InProcessApi {
         self.dispatcher.engine.kinds().version()
     }
 
+    async fn history(&self, query: HistoryQuery) -> Result<HistoryPage, CallError> {
+        let page = self.dispatcher.engine.read_history(&self.user, &query);
+        page.await.map_err(call_error)
+    }
+
     async fn tail_log(
         &self,
         (namespace, pod): (&str, &str),
@@ -241,6 +247,18 @@ impl Api for InProcessApi {
         let path = ResourcePath::new(known::pods(), namespace.into(), pod.into(), "log");
         let log = self.scrape(self.locate(&path, query).await?).await?;
         Ok(String::from_utf8_lossy(&log).into_owned())
+    }
+
+    async fn pod_load(
+        &self,
+        (namespace, pod): (&str, &str),
+        container: &str,
+    ) -> Result<Bytes, CallError> {
+        let path = ResourcePath::new(known::pods(), namespace.into(), pod.into(), "log");
+        let query = vec![("container", container.to_owned())];
+        let mut kubelet = self.locate(&path, query).await?;
+        kubelet.path = format!("/stats/load/{namespace}/{pod}");
+        self.scrape(kubelet).await
     }
 
     async fn get_from_kubelet(&self, node: &str, path: &str) -> Result<Bytes, CallError> {

@@ -278,6 +278,7 @@ impl ApiServer {
             .collect();
         let port = local_addresses.first().map_or(0, SocketAddr::port);
         let observation = Arc::new(feed_caches(&store, &engine, tasks)?);
+        engine.history.start(tasks);
         let openapi = Arc::new(OpenApi::new(engine.kinds(), clock.now()));
         let aggregator = Arc::new(Aggregator {
             engine: engine.clone(),

@@ -43,6 +43,7 @@ mod served_versions;
 mod storage {
     mod encodings;
     mod encryption;
+    mod history;
     mod large_objects;
     mod long_lists;
     mod stored_errors;
@@ -153,6 +154,7 @@ async fn start_configured(
         served_version: kontiki_api::ServedVersion::default(),
         dashboard: None,
         explain: None,
+        history_retention: tokio::sync::watch::channel(Duration::ZERO).1,
         listen: vec!["127.0.0.1:0".parse().expect("an address")],
         advertise_address: localhost,
         serving_certificate: ReloadableCertificate::new(&serving).expect("it is usable"),

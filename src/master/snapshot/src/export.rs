@@ -8,7 +8,7 @@ use futures::Stream;
 use kontiki_json::Value;
 use kontiki_model::batch_v1::Job;
 use kontiki_model::core_v1::{Secret, SecretType};
-use kontiki_model::{metadata, metadata_mut};
+use kontiki_model::metadata_mut;
 use kontiki_storage::encryption::{ObjectDecoder, StoredObjectName};
 
 use crate::error::Result;
@@ -124,12 +124,13 @@ pub async fn export(
                 return;
             }
             let is_named = matching.iter().any(|selector| selector.contains('/'));
+            let rank = rank(name.group, name.resource);
             match decoder.decode(key, value) {
                 None => export.unreadable.push(name.to_string()),
-                Some(object) if options.is_raw => objects.push((rank(&name), object)),
-                Some(_) if is_volume_operation(&name) => export.left_out += 1,
+                Some(object) if options.is_raw => objects.push((rank, object)),
+                Some(_) if is_volume_operation(name.group, name.resource) => export.left_out += 1,
                 Some(object) if !is_named && is_derived(&name, &object) => export.left_out += 1,
-                Some(object) => objects.push((rank(&name), manifest(object))),
+                Some(object) => objects.push((rank, manifest(object))),
             }
         })?;
         objects.sort_by_key(|(rank, _)| *rank);
@@ -154,40 +155,21 @@ fn matches(selector: &str, object: &StoredObjectName<'_>) -> bool {
     (group, resource, name) == (object.group, object.resource, object.name)
 }
 
-fn rank(object: &StoredObjectName<'_>) -> usize {
-    let first = FIRST_RESOURCES.iter().position(|r| *r == object.resource);
-    let is_last = object.group == "admissionregistration.k8s.io";
+/// Objects of a resource with a lower rank are created earlier.
+pub fn rank(group: &str, resource: &str) -> usize {
+    let first = FIRST_RESOURCES.iter().position(|r| *r == resource);
+    let is_last = group == "admissionregistration.k8s.io";
     first.unwrap_or(FIRST_RESOURCES.len() + usize::from(is_last))
 }
 
-/// Whether the object would back up, move or overwrite a volume once more if it were created.
-fn is_volume_operation(name: &StoredObjectName<'_>) -> bool {
-    name.group == "kontiki.dev"
-        && matches!(
-            name.resource,
-            "volumebackups" | "volumemoves" | "volumerestores"
-        )
+/// Whether an object would back up, move or overwrite a volume once more if it were created.
+pub fn is_volume_operation(group: &str, resource: &str) -> bool {
+    group == "kontiki.dev" && matches!(resource, "volumebackups" | "volumemoves" | "volumerestores")
 }
 
-/// Whether a controller creates the object again from others. What an operator owns, such as a
-/// generated password, may exist nowhere else.
 fn is_derived(name: &StoredObjectName<'_>, object: &Value) -> bool {
-    let (is_controlled, labels) = (
-        metadata(object).controller().is_set(),
-        metadata(object).labels(),
-    );
-    match (name.group, name.resource) {
-        ("core" | "events.k8s.io", "events") | ("coordination.k8s.io", "leases") => true,
-        ("core", "pods")
-        | ("apps", "replicasets" | "controllerrevisions")
-        | ("batch", "jobs")
-        | ("discovery.k8s.io", "endpointslices") => is_controlled,
-        // A pod refuses an ephemeral volume whose claim it does not own.
-        ("core", "persistentvolumeclaims") => metadata(object).controller().kind().get() == "Pod",
-        ("core", "endpoints") => labels.entry("endpoints.kubernetes.io/managed-by").is_set(),
-        ("core", "configmaps") => name.name == "kube-root-ca.crt",
-        _ => false,
-    }
+    let group = if name.group == "core" { "" } else { name.group };
+    kontiki_storage::derived::is_derived(group, name.resource, object)
 }
 
 /// The object without what the cluster has assigned to it.

@@ -174,11 +174,15 @@ impl EncryptedStore {
     }
 }
 
+/// The prefixes of encrypted objects, and of their history.
+fn encrypted_prefixes() -> impl Iterator<Item = &'static str> {
+    let objects = ENCRYPTED_PREFIXES.iter().copied();
+    objects.chain([keys::ENCRYPTED_HISTORY])
+}
+
 /// Whether values under this storage key are to be encrypted.
 fn has_encrypted_prefix(key: &[u8]) -> bool {
-    ENCRYPTED_PREFIXES
-        .iter()
-        .any(|r| key.starts_with(r.as_bytes()))
+    encrypted_prefixes().any(|r| key.starts_with(r.as_bytes()))
 }
 
 /// Whether a change has an encrypted value.
@@ -192,7 +196,9 @@ impl Keyring {
     /// Decrypts a stored value. A value that cannot be decrypted is returned unchanged; no reader
     /// can mistake it for an object.
     fn decrypt_or_return_unchanged(&self, key: &[u8], value: &Bytes) -> Bytes {
-        if !value::is_encrypted(value) || !key.starts_with(keys::OBJECTS_PREFIX.as_bytes()) {
+        let is_below = |prefix: &str| key.starts_with(prefix.as_bytes());
+        let has_format = is_below(keys::OBJECTS_PREFIX) || is_below(keys::ENCRYPTED_HISTORY);
+        if !value::is_encrypted(value) || !has_format {
             return value.clone();
         }
         self.decrypt(key, value).unwrap_or_else(|error| {

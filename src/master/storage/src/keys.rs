@@ -29,6 +29,18 @@ pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
 /// The key of the record of rotated service account signing keys. Its value is not an API object.
 pub(crate) const SERVICE_ACCOUNT_KEYS: &[u8] = b"/service-account/keys";
 
+/// The prefix of the entries of the history.
+pub(crate) const HISTORY: &str = "/history/";
+
+/// The prefix of those entries whose objects are encrypted.
+pub(crate) const ENCRYPTED_HISTORY: &str = "/history/encrypted/";
+
+/// The prefix of the times until which changes are missing; `NAMESPACE/USER` follows.
+pub(crate) const HISTORY_GAPS: &str = "/history-gaps/";
+
+/// The key of the time since which changes are recorded.
+pub(crate) const HISTORY_START: &[u8] = b"/history-start";
+
 /// The key of an exclusive claim of an object of this resource.
 pub fn claim(prefix: &str, claim: &str) -> Bytes {
     let resource = prefix.strip_prefix(OBJECTS_PREFIX).unwrap_or(prefix);

@@ -279,6 +279,13 @@ impl ServedJson {
         ServedJson { bytes, ..*self }
     }
 
+    /// The JSON before and after the resourceVersion.
+    pub fn without_revision(&self) -> [&[u8]; 2] {
+        let from = usize::from(self.body_offset) + METADATA.len();
+        let to = from + REVISION.len() + usize::from(self.revision_digits) + b"\",".len();
+        [&self.bytes[..from], &self.bytes[to..]]
+    }
+
     /// The object with another resourceVersion.
     pub fn at_revision(&self, revision: u64) -> Bytes {
         let from = usize::from(self.body_offset) + METADATA.len() + REVISION.len();

@@ -55,6 +55,8 @@ commands! {
     Init(host::init::InitCommand),
     Status(cluster::status::StatusCommand),
     Why(cluster::why::WhyCommand),
+    History(cluster::history::HistoryCommand),
+    Undo(cluster::undo::UndoCommand),
     Dashboard(cluster::dashboard::DashboardCommand),
     #[command(subcommand)] Certs(cluster::certs::CertsCommand),
     #[command(subcommand)] Kubeconfig(cluster::kubeconfig::KubeconfigCommand),

@@ -22,6 +22,14 @@ pub(crate) fn stdout() -> Output {
     Output(io::stdout())
 }
 
+/// Prints a line that may quote the cluster.
+///
+/// # Errors
+/// The output is closed.
+pub(crate) fn print(line: &str) -> Result<()> {
+    Ok(writeln!(stdout(), "{}", crate::report::printable(line))?)
+}
+
 /// Lets only its owner read the file to which the standard output is redirected, if there is one.
 ///
 /// # Errors

@@ -152,6 +152,7 @@ impl FlagReader {
         let node_ports = self.node_ports()?;
         Ok(ApiServerConfig {
             served_version: kontiki_api::ServedVersion::default(),
+            history_retention: tokio::sync::watch::channel(Duration::ZERO).1,
             listen: vec![SocketAddr::new(address, port)],
             advertise_address: self.arguments.take("advertise-address")?.unwrap_or(address),
             serving_certificate: ReloadableCertificate::new(serving)

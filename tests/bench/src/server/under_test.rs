@@ -1,6 +1,7 @@
 //! [`ServerUnderTest`]: a common interface for benchmarking Kontiki's API server, or upstream's
 //! with etcd.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -44,19 +45,7 @@ pub(super) fn start(
         (BASELINE, programs.baseline, 6444),
     ] {
         let Some(program) = program else { continue };
-        let launch = Launch {
-            options: vec![
-                format!("--api-port={port}"),
-                "--store-peer-port=0".to_owned(),
-            ],
-            ..Launch::default()
-        };
-        let node = TestNode::start_with(program, Role::Server, launch)?;
-        servers.push(ServerUnderTest {
-            name,
-            admin: ApiClientConfig::from_kubeconfig(&node.kubeconfig())?,
-            processes: Processes::Kontiki(Box::new(node)),
-        });
+        servers.push(ServerUnderTest::kontiki(name, program, port, &[])?);
     }
     let Some(program) = programs.reference else {
         print("LEFT OUT: upstream's figures (make bench REFERENCE=PATH/TO/kube-apiserver)");
@@ -100,6 +89,35 @@ pub(crate) async fn wait_until_served(access: &ApiClientConfig, path: &str) -> R
 }
 
 impl ServerUnderTest {
+    /// Starts a build of Kontiki with further options.
+    pub(super) fn kontiki(
+        name: &'static str,
+        program: &Path,
+        port: u16,
+        options: &[&str],
+    ) -> Result<ServerUnderTest> {
+        let port = format!("--api-port={port}");
+        let options = [&[&port, "--store-peer-port=0"], options].concat();
+        let launch = Launch {
+            options: options.into_iter().map(str::to_owned).collect(),
+            ..Launch::default()
+        };
+        let node = TestNode::start_with(program, Role::Server, launch)?;
+        Ok(ServerUnderTest {
+            name,
+            admin: ApiClientConfig::from_kubeconfig(&node.kubeconfig())?,
+            processes: Processes::Kontiki(Box::new(node)),
+        })
+    }
+
+    /// For the commands of Kontiki.
+    pub(super) fn kubeconfig_option(&self) -> String {
+        let Processes::Kontiki(node) = &self.processes else {
+            unreachable!("upstream's server has no commands of Kontiki");
+        };
+        format!("--kubeconfig={}", node.kubeconfig().display())
+    }
+
     fn pids(&self) -> Vec<u32> {
         match &self.processes {
             Processes::Kontiki(node) => vec![node.pid()],

@@ -6,12 +6,9 @@ use kontiki_api::ApiError;
 use kontiki_api::own_kinds::{AUTHOR_ANNOTATION, CheckOwnKind, GROUP, OwnKindWrite};
 use kontiki_json::Value;
 use kontiki_model::{metadata, metadata_mut};
+use kontiki_storage::history::diff::SPEC_ID_ANNOTATION;
 
 use crate::admission::{AdmissionContext, AdmissionOperation, AdmissionPlugin, AdmissionRequest};
-
-/// Gets a random value with each change of a spec. Backup tools drop the UID and the
-/// resourceVersion of an object, but keep its annotations.
-const SPEC_ID_ANNOTATION: &str = "kontiki.dev/spec-id";
 
 pub(super) struct OwnKinds(pub(super) Option<CheckOwnKind>);
 

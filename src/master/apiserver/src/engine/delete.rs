@@ -96,7 +96,7 @@ impl Engine {
                 skips_webhooks: true,
                 ..WriteOptions::default()
             };
-            let own_call = RequestContext::new(&server, options).with_fence(call.fence);
+            let own_call = call.follow_up(&server, options);
             let (target, options) = (TargetObject { kind, ..removed }, DeleteOptions::default());
             if let Err(e) = self.delete(target, &options, &own_call).await
                 && !e.is_not_found()

@@ -71,7 +71,7 @@ impl Engine {
             dry_run: options.dry_run,
             ..call.options.clone()
         };
-        let delete_call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
+        let delete_call = &call.follow_up(call.user, write_options);
         self.evict_with_retries(target, &options, delete_call)
             .await?;
         call.warn(self.local_volume_warnings(&pod));
@@ -178,7 +178,7 @@ impl Engine {
             skips_webhooks: true,
             ..call.options.clone()
         };
-        let delete_call = &RequestContext::new(call.user, write_options).with_fence(call.fence);
+        let delete_call = &call.follow_up(call.user, write_options);
         match self.delete(target, &options, delete_call).await {
             Ok(_) => Ok(true),
             Err(e) if requires_same_state && !has_precondition && e.code() == 409 => Ok(false),

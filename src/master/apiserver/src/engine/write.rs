@@ -241,6 +241,7 @@ impl Engine {
         let kind = target.kind;
         if let Some((object, bytes)) = &value
             && let Some(reason) = self.store.growth_refusal()
+            && !self.history.fills_store()
             && !is_allowed_in_full_store(target, (object, bytes.len()), call, &self.store.metrics())
         {
             return Err(insufficient_storage(&reason));
@@ -267,6 +268,8 @@ impl Engine {
         }
         txn.ops
             .extend(creation_marker_ops(target, new, expected_revision));
+        let recorded = self.history_op(target, value.as_ref(), expected_revision, call);
+        txn.ops.extend(recorded.await);
         let operation = match (&value, expected_revision) {
             (None, _) => "delete",
             (Some(_), MUST_NOT_EXIST) => "create",

@@ -66,6 +66,7 @@ mod dashboard_yaml;
 // Forwards requests for the discovery and OpenAPI documents of aggregated APIs to their extension
 // API servers.
 mod extensions;
+mod history;
 mod non_resource;
 mod statusz;
 
@@ -478,6 +479,14 @@ impl Router {
                 respond::json_or_error(explain(api, query.pairs().to_vec()).await)
             })
             .await;
+        }
+        if path == authorizer::HISTORY_PATH {
+            let method = req.method().clone();
+            let answer = async {
+                flow_request.wait_for_seats().await?;
+                history::serve(engine, user, &method, query).await
+            };
+            return with_deadline(query, async { respond::json_or_error(answer.await) }).await;
         }
         if let (Some(rest), Some(e)) = (path.strip_prefix(ENDPOINTS_PATH), &self.endpoints) {
             let response =

@@ -13,6 +13,7 @@ import { href, route, namespace, navigate } from "./router";
 import { Search } from "./Search";
 import { connectionEpoch, hasQuorum, isOffline, logOut, session } from "./session";
 
+const Changes = lazy(() => import("./Changes"));
 const Create = lazy(() => import("./Create"));
 
 const SECTIONS: Record<string, Record<string, string>> = {
@@ -33,6 +34,7 @@ const SECTIONS: Record<string, Record<string, string>> = {
   Storage: { persistentvolumeclaims: "Claims", persistentvolumes: "Volumes", configmaps: "ConfigMaps", secrets: "Secrets" },
   Cluster: {
     events: "Events",
+    changes: "Changes",
     nodes: "Nodes",
     namespaces: "Namespaces",
     kinds: "All kinds",
@@ -55,7 +57,7 @@ function Navigation() {
   );
   const section = ([title, links]: [string, Record<string, string>]) => {
     const allowed = Object.entries(links).filter(
-      ([id]) => id === "kinds" || may("list", id) || offeredTasks().some(([task]) => task === id),
+      ([id]) => id === "kinds" || id === "changes" || may("list", id) || offeredTasks().some(([task]) => task === id),
     );
     return allowed.length > 0 && [<span class="section">{title}</span>, allowed.map(([id, text]) => link(id, text))];
   };
@@ -115,6 +117,14 @@ function Page() {
   if (!id) return <Overview />;
   if (id === "kinds") return <Kinds />;
   if (id === "create") return <Create />;
+  if (id === "changes") {
+    return (
+      <>
+        <h1>Changes</h1>
+        <Changes namespace={namespace()} />
+      </>
+    );
+  }
   if (Object.hasOwn(TASKS, id)) {
     const { title, Page } = TASKS[id];
     return (

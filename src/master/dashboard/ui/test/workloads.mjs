@@ -294,6 +294,24 @@ await runAll({
     await row(page, "spare").waitFor({ state: "detached" });
   },
 
+  async "an object and the timeline show who has changed what"() {
+    await kubectl("-n orders create configmap notes --from-literal=short=1 --from-literal=long=one\ntwo");
+    await kubectl('-n orders patch configmap notes -p {"data":{"short":"<b>2</b>","long":"one\\nthree"}}');
+    await go(page, "/configmaps/orders/notes?tab=changes");
+    await see(page, "data.short: 1 → <b>2</b>");
+    await page.getByText("data.long").click();
+    await see(page.getByLabel("Changes of data.long"), "three");
+    await inspect(page, "changes-of-object");
+    await kubectl("-n orders delete configmap notes");
+    await see(page, "It does not exist.");
+    await page.getByRole("link", { name: "Changes", exact: true }).click();
+    const deletion = page.getByRole("listitem").filter({ hasText: /kubectl deleted ConfigMap notes/ });
+    await deletion.getByText("Undo", { exact: true }).click();
+    await inspect(page, "changes");
+    await kontiki(`${(await deletion.locator("code").textContent()).replace("kontiki ", "")} --yes`);
+    assert.equal(await get("configmap/notes", ".data.short"), "<b>2</b>");
+  },
+
   async "a viewer sees usage and history, and is offered no change"() {
     const viewer = await openAs("viewer", "--role view -n orders");
     await go(viewer, "/pods?ns=orders");

@@ -19,7 +19,7 @@ use kontiki_raft::{KeyValue, Op, Range, Revision, Store, StoreError, Txn, TxnOut
 
 use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
-use super::{ENCRYPTED_PREFIXES, EncryptedStore, TRIES_MAX, key_conflict_error};
+use super::{EncryptedStore, TRIES_MAX, encrypted_prefixes, key_conflict_error};
 use crate::keys;
 use crate::records::{self, NotifyingObserver};
 use crate::store_error::store_api_error;
@@ -304,8 +304,8 @@ impl EncryptedStore {
     async fn reencrypt_all(&self, current: &CurrentKeys) -> Result<Arc<CurrentKeys>, StoreError> {
         let newest = current.newest_key_id();
         let mut rewritten = 0;
-        for resource in ENCRYPTED_PREFIXES {
-            let mut range = Range::prefix(*resource);
+        for prefix in encrypted_prefixes() {
+            let mut range = Range::prefix(prefix);
             loop {
                 let page = self.store.range(range.clone(), None, REWRITE_OBJECTS_MAX)?;
                 // A value is encrypted with a data key, which is encrypted with one of the

@@ -16,6 +16,7 @@ import { Containers, Environment, Mounts, SelectedPods } from "./Pod";
 const YamlEditor = lazy(() => import("./YamlEditor"));
 const Terminal = lazy(() => import("./Terminal"));
 const History = lazy(() => import("./History"));
+const Changes = lazy(() => import("../Changes"));
 const Settings = lazy(() => import("../cluster/Settings"));
 
 const EXPLAINED = [
@@ -162,6 +163,7 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
     Logs: (isPod || isWorkload) && may("get", "pods", "log"),
     Shell: isPod && may("create", "pods", "exec"),
     History: ROLLED_OUT.includes(resource.id),
+    Changes: true,
     Settings: resource.id === "machines.kontiki.dev",
   };
   const { tab = "summary" } = route.value.query;
@@ -200,6 +202,7 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
           {tab === "shell" && isPod && <Terminal pod={object} />}
         </>
       )}
+      {(object ? tab === "changes" : isLoaded && !error) && <Changes namespace={namespace} kind={resource.id} name={name} />}
     </>
   );
 }

@@ -1,45 +1,30 @@
 //! `kontiki namespace restore`: creates what a snapshot has of a namespace and the cluster lacks.
 //! Claims get their data before any other object exists, so that no pod starts on an empty volume.
 
-mod plan;
 mod source;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::io::Write;
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use jiff::Timestamp;
+use anyhow::{Context, Result, anyhow, ensure};
 use kontiki_api::catalogue::{self, known};
-use kontiki_api::core_v1::PersistentVolumeClaimPhase;
-use kontiki_api::{Resource, object};
+use kontiki_api::object;
 use kontiki_client::RestClient;
-use kontiki_cluster::volume_operations::{RestoreSpec, VolumeRestore, volume_restores};
 use kontiki_config::flags::show;
 use kontiki_json::Value;
 use kontiki_model::metadata;
-use kontiki_reconcile::views::NodeView;
-use kontiki_reconcile::volumes::PersistentVolumeClaim;
-use kontiki_reconcile::{Client, ListParams, PatchKind};
-use tokio::time::Instant;
+use kontiki_reconcile::{Client, PatchKind};
 
-use super::volume::operation::{self, Operation, OperationSpec};
-use super::volume::{backups, list};
+use super::claims::{self, Observed, create_if_missing};
+use super::volume::operation;
 use crate::cluster_access::KubeconfigArgs;
 use crate::commands::host::snapshot::locates_snapshots;
 use crate::node::NodeArgs;
-use crate::output::{self, Confirmation};
+use crate::output::{self, Confirmation, print};
 use crate::program::{Command, Program, block_on};
 use crate::raw;
-use crate::report::printable;
-use plan::{ClaimPlan, DataSource, Observed};
 use source::SavedNamespace;
-
-/// A claim whose volume exists is bound within a second.
-const BIND_TIME_MAX: Duration = Duration::from_mins(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Brings a namespace back
 #[derive(Debug, clap::Parser)]
@@ -88,10 +73,6 @@ impl Command for NamespaceCommand {
     }
 }
 
-fn print(line: &str) -> Result<()> {
-    Ok(writeln!(output::stdout(), "{}", printable(line))?)
-}
-
 async fn restore(args: &RestoreArgs) -> Result<()> {
     let name = &*args.namespace;
     let saved = source::read(args).await?;
@@ -110,12 +91,15 @@ async fn restore(args: &RestoreArgs) -> Result<()> {
         "the namespace {name} as of {}, from {}",
         saved.time, saved.location
     ))?;
-    let observed = observe(&rest, &client, &saved, name).await?;
+    let observed = match saved.claims.is_empty() {
+        true => Observed::default(),
+        false => claims::observe(&rest, &client, name).await?,
+    };
     let (mut plans, mut missing) = (Vec::new(), Vec::new());
     for claim in &saved.claims {
         let claim_name = object::name(claim);
         let may_be_empty = args.allow_empty.iter().any(|c| c == claim_name);
-        match plan::plan(claim, &saved.volumes, &observed, may_be_empty) {
+        match claims::plan(claim, &saved.volumes, &observed, may_be_empty) {
             Ok(plan) => {
                 print(&format!("claim {claim_name}: {}", plan.description))?;
                 plans.push(plan);
@@ -140,7 +124,7 @@ async fn restore(args: &RestoreArgs) -> Result<()> {
     }
     let create = async {
         create_if_missing(&client, known::namespaces(), &saved.namespace).await?;
-        let restored = restore_claims(&client, name, &plans).await;
+        let restored = claims::restore(&client, name, &plans).await;
         restored.context("only claims were created, so that no pod starts without its data")?;
         create_others(&rest, &client, &saved).await
     };
@@ -154,143 +138,6 @@ async fn restore(args: &RestoreArgs) -> Result<()> {
         let location = &saved.location;
         format!("the restore is incomplete; to go on, repeat it with --snapshot {location}")
     })
-}
-
-async fn observe(
-    rest: &RestClient,
-    client: &Client,
-    saved: &SavedNamespace,
-    namespace: &str,
-) -> Result<Observed> {
-    let mut observed = Observed {
-        now: Timestamp::now(),
-        ..Observed::default()
-    };
-    if saved.claims.is_empty() {
-        return Ok(observed);
-    }
-    let all = ListParams::default;
-    let in_namespace = || ListParams {
-        namespace: namespace.to_owned(),
-        ..all()
-    };
-    observed.claims = client
-        .list(known::persistentvolumeclaims(), in_namespace())
-        .await?;
-    observed.volumes = client.list(known::persistentvolumes(), all()).await?;
-    observed.classes = client.list(known::storageclasses(), all()).await?;
-    let nodes: Vec<NodeView> = client.list(known::nodes(), all()).await?;
-    observed.nodes = nodes.into_iter().map(|node| node.metadata).collect();
-    let mut problems;
-    (observed.directories, problems) = list::read_directories(rest).await?;
-    if operation::is_supported(rest).await? {
-        let restores: Vec<VolumeRestore> = client.list(volume_restores(), in_namespace()).await?;
-        let running = restores.into_iter().filter(|r| !r.status.is_finished());
-        observed.restores = running.map(|r| (r.spec.claim, r.metadata.name)).collect();
-        // A volume that is still on its node comes back without the bucket.
-        match backups::read(rest, Some(namespace), None).await {
-            Ok(list) => {
-                observed.backups = list.backups;
-                problems.extend(list.problems);
-            }
-            Err(e) => problems.push(format!("{e:#}")),
-        }
-    }
-    for problem in problems {
-        output::print_error(&format!("warning: {problem}"));
-    }
-    Ok(observed)
-}
-
-/// Whether the object was created.
-async fn create_if_missing(
-    client: &Client,
-    resource: &'static Resource,
-    object: &Value,
-) -> Result<bool> {
-    let (namespace, name) = (object::namespace(object), object::name(object));
-    // A quota or a node port can refuse an object before the server notices that it exists.
-    if client
-        .get_opt::<Value>(resource, namespace, name)
-        .await?
-        .is_some()
-    {
-        return Ok(false);
-    }
-    match client.create(resource, namespace, object).await {
-        Err(e) if e.is_already_exists() => Ok(false),
-        Err(e) => Err(e).with_context(|| format!("cannot create the {} {name}", resource.kind)),
-        Ok(_) => Ok(true),
-    }
-}
-
-async fn restore_claims(client: &Client, namespace: &str, plans: &[ClaimPlan]) -> Result<()> {
-    let (volumes, mut operations) = (known::persistentvolumes(), Vec::new());
-    for plan in plans {
-        match &plan.source {
-            DataSource::NewVolume(volume) => {
-                create_if_missing(client, volumes, volume).await?;
-            }
-            DataSource::Retained { name, patch } => {
-                client
-                    .patch(volumes, ("", name), "", PatchKind::Merge, patch)
-                    .await?;
-            }
-            _ => {}
-        }
-        if let Some(claim) = &plan.new_claim {
-            create_if_missing(client, known::persistentvolumeclaims(), claim).await?;
-        }
-        match &plan.source {
-            DataSource::Backup(id) => {
-                let spec = OperationSpec::Restore(RestoreSpec {
-                    claim: plan.claim.clone(),
-                    backup: Some(id.clone()),
-                    ..RestoreSpec::default()
-                });
-                operations.push(Operation::start(client, namespace, &spec).await?);
-            }
-            DataSource::RunningRestore(name) => {
-                operations.push(Operation::of_restore(namespace, name, &plan.claim));
-            }
-            _ => {}
-        }
-    }
-    operation::follow(client, &mut operations).await?;
-    write!(output::stdout(), "{}", operation::outcomes(&operations))?;
-    operation::check(&operations)?;
-    for plan in plans
-        .iter()
-        .filter(|plan| plan.source != DataSource::Nothing)
-    {
-        wait_until_bound(client, namespace, plan).await?;
-    }
-    Ok(())
-}
-
-async fn wait_until_bound(client: &Client, namespace: &str, plan: &ClaimPlan) -> Result<()> {
-    let (name, deadline) = (&plan.claim, Instant::now() + BIND_TIME_MAX);
-    let mut notice = output::WaitNotice::new(format!("the claim {name}"));
-    while Instant::now() < deadline {
-        let claims = known::persistentvolumeclaims();
-        match client
-            .get::<PersistentVolumeClaim>(claims, namespace, name)
-            .await
-        {
-            Ok(claim) if claim.status.phase == PersistentVolumeClaimPhase::Bound => {
-                let bound = &claim.spec.volume_name;
-                ensure!(
-                    plan.source.volume().is_none_or(|volume| volume == bound),
-                    "the claim {name} was bound to another volume meanwhile, {bound}; delete it, and what has created it"
-                );
-                return Ok(());
-            }
-            Ok(_) => notice.report("it is not bound yet"),
-            Err(e) => notice.report(&e.to_string()),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    bail!("the claim {name} is not bound: see `kontiki why pvc/{name} -n {namespace}`")
 }
 
 async fn create_others(rest: &RestClient, client: &Client, saved: &SavedNamespace) -> Result<()> {

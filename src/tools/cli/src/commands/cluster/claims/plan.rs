@@ -1,4 +1,4 @@
-//! Decides from where a claim of a snapshot gets its data.
+//! Decides from where a deleted claim gets its data.
 
 use std::collections::BTreeMap;
 
@@ -25,22 +25,22 @@ use crate::commands::cluster::volume::operation::short_id;
 
 /// What the cluster has now.
 #[derive(Debug, Default)]
-pub(super) struct Observed {
+pub(crate) struct Observed {
     /// The claims of the namespace.
-    pub(super) claims: Vec<PersistentVolumeClaim>,
-    pub(super) volumes: Vec<PersistentVolume>,
-    pub(super) classes: Vec<StorageClass>,
-    pub(super) nodes: Vec<ObjectMeta>,
-    pub(super) directories: Directories,
+    pub(crate) claims: Vec<PersistentVolumeClaim>,
+    pub(crate) volumes: Vec<PersistentVolume>,
+    pub(crate) classes: Vec<StorageClass>,
+    pub(crate) nodes: Vec<ObjectMeta>,
+    pub(crate) directories: Directories,
     /// The backups of the namespace.
-    pub(super) backups: Vec<ListedBackup>,
+    pub(crate) backups: Vec<ListedBackup>,
     /// The names of the unfinished VolumeRestores, by claim.
-    pub(super) restores: BTreeMap<String, String>,
-    pub(super) now: Timestamp,
+    pub(crate) restores: BTreeMap<String, String>,
+    pub(crate) now: Timestamp,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum DataSource {
+pub(crate) enum DataSource {
     /// The claim keeps what it has, or starts empty.
     Nothing,
     /// This PersistentVolume is created for data that still exists.
@@ -55,7 +55,7 @@ pub(super) enum DataSource {
 
 impl DataSource {
     /// The only volume that has the data.
-    pub(super) fn volume(&self) -> Option<&str> {
+    pub(crate) fn volume(&self) -> Option<&str> {
         match self {
             DataSource::NewVolume(volume) => Some(object::name(volume)),
             DataSource::Retained { name, .. } => Some(name),
@@ -65,20 +65,20 @@ impl DataSource {
 }
 
 #[derive(Debug)]
-pub(super) struct ClaimPlan {
-    pub(super) claim: String,
+pub(crate) struct ClaimPlan {
+    pub(crate) claim: String,
     /// `None` if the claim exists.
-    pub(super) new_claim: Option<Value>,
-    pub(super) source: DataSource,
-    pub(super) description: String,
+    pub(crate) new_claim: Option<Value>,
+    pub(crate) source: DataSource,
+    pub(crate) description: String,
     /// Whether its node has not answered, and may still have its directory.
-    pub(super) may_miss_newer_data: bool,
+    pub(crate) may_miss_newer_data: bool,
 }
 
 /// Why a claim cannot get its data.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoData {
-    #[error("the snapshot has it in a form that cannot be read")]
+pub(crate) enum NoData {
+    #[error("it was saved in a form that cannot be read")]
     Malformed,
     #[error("it or its volume is still being deleted; try again once that is gone")]
     Deleting,
@@ -94,7 +94,7 @@ pub(super) enum NoData {
     Gone(String),
 }
 
-/// A claim of the snapshot.
+/// A claim as it was saved.
 struct SavedClaim<'a> {
     object: &'a Value,
     view: PersistentVolumeClaim,
@@ -128,7 +128,7 @@ impl SavedClaim<'_> {
     }
 }
 
-/// The newest directory of the volume on any node, as it may have moved since the snapshot.
+/// The newest directory of the volume on any node, as it may have moved since it was saved.
 fn find_directory<'a>(
     saved: &SavedClaim<'_>,
     observed: &'a Observed,
@@ -187,7 +187,7 @@ fn volume_on(node: &str, saved: &SavedClaim<'_>, observed: &Observed) -> Option<
     Some(volume)
 }
 
-/// Reserves the snapshot's volume, which the cluster still has, unless its data is gone.
+/// Reserves the former volume, which the cluster still has, unless its data is gone.
 fn reuse(
     volume: &PersistentVolume,
     claim: &ObjectMeta,
@@ -252,7 +252,7 @@ fn find_source(
         };
     }
     if let Some((object, volume)) = saved.volume.as_ref().filter(|_| saved.node().is_none()) {
-        let mut text = format!("the PersistentVolume {name} of the snapshot");
+        let mut text = format!("its former PersistentVolume {name}");
         if volume.spec.persistent_volume_reclaim_policy == PersistentVolumeReclaimPolicy::Delete {
             text += "; by its reclaim policy, its driver has probably deleted the data";
         }
@@ -295,12 +295,12 @@ fn describe_bound(
     } else if is_same {
         "exists, and keeps its data"
     } else {
-        "exists with another volume than in the snapshot, and keeps that"
+        "exists with another volume than before, and keeps that"
     }
 }
 
-/// The plan for a claim of a snapshot with these PersistentVolumes.
-pub(super) fn plan(
+/// The plan for a saved claim, with the saved PersistentVolumes.
+pub(crate) fn plan(
     claim: &Value,
     volumes: &[Value],
     observed: &Observed,
@@ -372,7 +372,7 @@ pub(super) fn plan(
             with(source, saved.manifest(Some(&volume)), text)
         }
         (Err(NoData::Gone(_)), _) if saved.view.bound_volume().is_none() => {
-            let text = "had no volume in the snapshot, and gets a new one".to_owned();
+            let text = "had no volume, and gets a new one".to_owned();
             with(DataSource::Nothing, saved.manifest(None), text)
         }
         (Err(NoData::Deleting), _) => return Err(NoData::Deleting),

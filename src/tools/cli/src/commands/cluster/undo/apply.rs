@@ -1,0 +1,256 @@
+//! Writes the steps of an undo.
+//!
+//! Objects come back without owners first, as those get new UIDs. So an operator also finds the
+//! passwords and claims that it had generated before it sees its own object.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kontiki_api::{Reason, catalogue, object};
+use kontiki_client::RestClient;
+use kontiki_json::{Value, json};
+use kontiki_model::{core_v1, metadata};
+use kontiki_reconcile::history::UNDO_CLIENT;
+use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind, Request, Verb, if_exists};
+use tokio::time::Instant;
+
+use super::Plan;
+use super::plan::{self, Action, Step};
+use crate::commands::cluster::claims;
+use crate::commands::cluster::history::text::object_arguments;
+use crate::commands::cluster::volume::operation::discover;
+use crate::output::{self, print};
+
+/// How long a new definition may take to be served.
+const ESTABLISH_TIME_MAX: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+async fn patch(client: &Client, step: &Step, patch: &Value) -> Result<Value, CallError> {
+    let key = (&*step.change.namespace, &*step.change.name);
+    (client.patch(step.resource, key, "", PatchKind::Merge, patch)).await
+}
+
+async fn get(client: &Client, step: &Step) -> Result<Value, CallError> {
+    (client.get(step.resource, &step.change.namespace, &step.change.name)).await
+}
+
+async fn delete(client: &Client, step: &Step, uid: &str) -> Result<()> {
+    let options = DeleteOptions {
+        propagation_policy: Some("Background"),
+        ..DeleteOptions::for_uid(uid)
+    };
+    let request = Request {
+        verb: Verb::Delete,
+        resource: step.resource,
+        namespace: step.change.namespace.clone(),
+        name: step.change.name.clone(),
+        subresource: "",
+        // The history tells the writes of an undo by it.
+        query: vec![("fieldManager", UNDO_CLIENT.to_owned())],
+        body: serde_json::to_vec(&options)?.into(),
+    };
+    Ok(if_exists(client.api().call(request).await).map(drop)?)
+}
+
+/// A new Service with its former address and node ports, and then with fewer of them, each with
+/// what it lacks. `service` has no address.
+fn service_variants(service: &Value, former: &Value) -> Vec<(Value, Option<&'static str>)> {
+    let with_address = |mut service: Value| {
+        for field in ["clusterIP", "clusterIPs"] {
+            if let Some(address) = former["spec"].get(field) {
+                service["spec"][field] = address.clone();
+            }
+        }
+        service
+    };
+    let mut without_ports = service.clone();
+    core_v1::Service::of_mut(&mut without_ports)
+        .spec()
+        .health_check_node_port()
+        .remove();
+    let ports = without_ports
+        .pointer_mut("/spec/ports")
+        .and_then(Value::as_array_mut);
+    for port in ports.into_iter().flatten() {
+        core_v1::ServicePort::of_mut(port).node_port().remove();
+    }
+    vec![
+        (with_address(service.clone()), None),
+        (service.clone(), Some("address")),
+        (with_address(without_ports.clone()), Some("node port")),
+        (without_ports, Some("address and node port")),
+    ]
+}
+
+async fn create(client: &Client, step: &Step, new: &Value, deadline: Instant) -> Result<()> {
+    let wanted = step.wanted.as_ref().expect("a new object is wanted");
+    let variants = match (step.resource.group, step.resource.kind) {
+        ("", "Service") => service_variants(new, wanted),
+        _ => vec![(new.clone(), None)],
+    };
+    let mut refusal = None;
+    for (object, lost) in variants {
+        let created = loop {
+            match client
+                .create(step.resource, &step.change.namespace, &object)
+                .await
+            {
+                Err(e) if e.is_not_found() && Instant::now() < deadline => {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                result => break result,
+            }
+        };
+        match (created, lost) {
+            (Ok(_), None) => return Ok(()),
+            (Ok(_), Some(lost)) => {
+                let object = object_arguments(&step.change);
+                return print(&format!(
+                    "{object} has a new {lost}, as the former is in use."
+                ));
+            }
+            // A controller was faster, as with the ServiceAccount `default`.
+            (Err(e), _) if e.is_already_exists() => {
+                let action = plan::update(step.resource, &get(client, step).await?, wanted);
+                if let Action::Update { patch: body, .. } = action {
+                    patch(client, step, &body).await?;
+                }
+                return Ok(());
+            }
+            (Err(e), _) if e.api_error().is_some_and(|e| e.reason() == Reason::Invalid) => {
+                refusal = Some(e);
+            }
+            (Err(e), _) => return Err(e.into()),
+        }
+    }
+    Err(refusal.expect("there is a variant").into())
+}
+
+/// The former references to the owners that exist now.
+async fn present_owners(
+    rest: &RestClient,
+    client: &Client,
+    step: &Step,
+    wanted: &Value,
+) -> Result<Vec<Value>> {
+    let mut owners = Vec::new();
+    for former in object::list(wanted, &["metadata", "ownerReferences"]) {
+        let [version, kind, name] =
+            ["apiVersion", "kind", "name"].map(|f| object::text(former, &[f]));
+        let resource = match catalogue::by_api_version(version, kind) {
+            Some(resource) => Some(resource),
+            None => discover(rest, version, kind).await?,
+        };
+        let owner: Option<Value> = match resource {
+            Some(resource) => {
+                let namespace = if resource.namespaced {
+                    &*step.change.namespace
+                } else {
+                    ""
+                };
+                client.get_opt(resource, namespace, name).await?
+            }
+            None => None,
+        };
+        match owner.filter(|owner| !metadata(owner).is_deleting()) {
+            Some(owner) => {
+                let mut reference = former.clone();
+                reference["uid"] = object::uid(&owner).into();
+                owners.push(reference);
+            }
+            None => {
+                let object = object_arguments(&step.change);
+                print(&format!(
+                    "{object} has lost its owner, as there is no {kind} {name}."
+                ))?;
+            }
+        }
+    }
+    Ok(owners)
+}
+
+/// Restores the owners and then the field managers, without which the next server-side apply would
+/// have conflicts. Until then the object has this command as a manager, which a second run sees.
+async fn finish(rest: &RestClient, client: &Client, step: &Step, wanted: &Value) -> Result<()> {
+    let owners = present_owners(rest, client, step, wanted).await?;
+    let mut present = get(client, step).await?;
+    let uid = object::uid(&present).to_owned();
+    if object::list(&present, &["metadata", "ownerReferences"]) != owners {
+        let body = json!({"metadata": {"uid": uid, "ownerReferences": owners}});
+        present = patch(client, step, &body).await?;
+    }
+    let entries = |object, are_of_status: bool| {
+        let all = object::list(object, &["metadata", "managedFields"]).iter();
+        all.filter(move |e| {
+            (e["subresource"] == "status") == are_of_status && e["manager"] != UNDO_CLIENT
+        })
+    };
+    let mut managers = Vec::from_iter(
+        entries(wanted, false)
+            .chain(entries(&present, true))
+            .cloned(),
+    );
+    // An empty list would leave them as they are.
+    if managers.is_empty() {
+        managers.push(json!({}));
+    }
+    let body = json!({"metadata": {"uid": uid, "managedFields": managers}});
+    patch(client, step, &body).await?;
+    Ok(())
+}
+
+pub(super) async fn apply(rest: &RestClient, client: &Client, plan: &Plan) -> Result<()> {
+    let (mut problems, mut written) = (String::new(), Vec::new());
+    let mut report = |step: &Step, result: Result<()>| {
+        let object = object_arguments(&step.change);
+        let failed = result.inspect_err(|e| problems += &format!("\n  {object}: {e:#}"));
+        failed.is_ok()
+    };
+    let (mut deadline, mut has_claims) = (Instant::now(), false);
+    for step in &plan.steps {
+        let result = match &step.action {
+            Action::Keep(_) => continue,
+            Action::Nothing if !step.is_unfinished => continue,
+            Action::Nothing => Ok(()),
+            Action::Create(new) => create(client, step, new, deadline).await,
+            Action::Update { patch: body, .. } => {
+                (patch(client, step, body).await.map(drop)).map_err(Into::into)
+            }
+            Action::Delete { uid } => delete(client, step, uid).await,
+            Action::RestoreClaim => {
+                if !std::mem::replace(&mut has_claims, true) {
+                    for (namespace, plans) in &plan.claims {
+                        let restored = claims::restore(client, namespace, plans).await;
+                        restored.context(
+                            "no workload was created, so that none starts without its data",
+                        )?;
+                    }
+                }
+                // A claim that someone else has created again is not the former one.
+                if step.present.is_some() && !step.is_unfinished {
+                    continue;
+                }
+                Ok(())
+            }
+        };
+        match (&step.action, step.resource.kind) {
+            (Action::Create(_), "CustomResourceDefinition") => {
+                deadline = Instant::now() + ESTABLISH_TIME_MAX;
+            }
+            (Action::Create(_), "Namespace") if result.is_err() => {
+                return result.context("cannot create the namespace");
+            }
+            _ => {}
+        }
+        if report(step, result) {
+            written.extend(step.wanted.as_ref().map(|wanted| (step, wanted)));
+        }
+    }
+    let progress = output::progress("restoring the owners");
+    for (step, wanted) in written {
+        report(step, finish(rest, client, step, wanted).await);
+    }
+    drop(progress);
+    ensure!(problems.is_empty(), "not all objects went back:{problems}");
+    Ok(())
+}

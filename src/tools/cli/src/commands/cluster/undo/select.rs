@@ -1,0 +1,430 @@
+//! Finds the changes that an undo takes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, bail, ensure};
+use jiff::{SignedDuration, Timestamp};
+use kontiki_api::{Resource, catalogue, interned};
+use kontiki_client::RestClient;
+use kontiki_json::Value;
+use kontiki_model::metadata;
+use kontiki_reconcile::history::{Change, ChangeVerb, HistoryQuery, UNDO_CLIENT};
+
+use crate::commands::cluster::history::{self, text};
+
+/// The clocks of masters differ by less.
+const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
+const TICK: SignedDuration = SignedDuration::from_micros(1);
+/// The changes of the named object among which the last one is searched.
+const RECENT_CHANGES: usize = 1000;
+const HELM: &str = "helm";
+/// Undoing their creation would delete data, so it needs `--to`.
+const KINDS_WITH_DATA: [&str; 4] = [
+    "Namespace",
+    "CustomResourceDefinition",
+    "PersistentVolume",
+    "PersistentVolumeClaim",
+];
+
+/// What the user has asked for.
+pub(super) struct Request {
+    pub(super) kind: String,
+    pub(super) name: String,
+    pub(super) namespace: String,
+    pub(super) to: Option<Timestamp>,
+}
+
+/// Why an object is part of an undo.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The user has named it.
+    Named,
+    /// It is in the named namespace or Helm release.
+    Member,
+    /// It is a member if it has the annotations of the Helm release.
+    Candidate,
+    /// It was deleted with one of these.
+    Follower,
+    /// As a follower, and someone has created it again since.
+    Recreated,
+}
+
+/// The changes of one object to take back, the newest first. There is at least one.
+#[derive(Debug)]
+pub(super) struct ChangedObject {
+    pub(super) role: Role,
+    pub(super) changes: Vec<Change>,
+}
+
+impl ChangedObject {
+    /// In the version of the oldest change, whose object comes back.
+    pub(super) fn resource(&self) -> &'static Resource {
+        let c = self.changes.last().expect("there is a change");
+        catalogue::by_api_version(&c.api_version, &c.kind).unwrap_or_else(|| {
+            interned::custom_resource(
+                &c.api_version,
+                &c.resource,
+                &c.kind,
+                !c.namespace.is_empty(),
+            )
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    pub(super) title: String,
+    /// The object and its namespace on a command line.
+    pub(super) arguments: String,
+    pub(super) warning: Option<String>,
+    pub(super) objects: Vec<ChangedObject>,
+    /// The namespace and the name of a Helm release.
+    pub(super) release: Option<(String, String)>,
+    /// The query that has found the changes.
+    query: HistoryQuery,
+    /// The revision and the time of the newest change that it has found.
+    newest: (u64, Timestamp),
+}
+
+impl Selection {
+    pub(super) fn is_in_release(&self, object: &Value) -> bool {
+        self.release
+            .as_ref()
+            .is_some_and(|release| is_in(release, object))
+    }
+
+    pub(super) fn last_deletion(&self) -> u64 {
+        let changes = self.objects.iter().flat_map(|object| &object.changes);
+        let caused = changes.filter(|change| change.cause.is_some());
+        caused
+            .map(|change| change.revision)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// The time just before the first write of an undo since the selection.
+    pub(super) async fn time_before_undo(&self, rest: &RestClient) -> Result<Option<Timestamp>> {
+        let query = HistoryQuery {
+            since: Some(self.newest.1 - CLOCK_SKEW_MAX),
+            has_objects: false,
+            has_secrets: false,
+            ..self.query.clone()
+        };
+        let changes = history::read(rest, &query).await?.changes.into_iter();
+        let own = changes.filter(|c| c.revision > self.newest.0 && c.client == UNDO_CLIENT);
+        Ok(own.map(|change| change.time - TICK).min())
+    }
+}
+
+fn is_in((namespace, name): &(String, String), object: &Value) -> bool {
+    let annotation = |key| metadata(object).annotations().entry(key).get();
+    annotation("meta.helm.sh/release-name") == name
+        && annotation("meta.helm.sh/release-namespace") == namespace
+}
+
+type Key = (String, String, String, String);
+
+fn key(change: &Change) -> Key {
+    let (group, _) = change.api_version.rsplit_once('/').unwrap_or_default();
+    let parts = [group, &change.resource, &change.namespace, &change.name];
+    parts.map(str::to_owned).into()
+}
+
+/// Whether it is one of the Secrets in which Helm keeps the revisions of a release.
+fn is_revision_of(release: &str, change: &Change) -> bool {
+    let number = change
+        .name
+        .strip_prefix(&format!("sh.helm.release.v1.{release}.v"));
+    number.is_some_and(|number| number.parse::<u32>().is_ok())
+}
+
+/// Whether Helm begins an installation, an upgrade, a rollback or an uninstallation with it.
+fn begins_helm_operation(change: &Change) -> bool {
+    let mut statuses = change
+        .fields
+        .iter()
+        .filter(|f| f.path == "metadata.labels.status");
+    change.verb == ChangeVerb::Create
+        || statuses.any(|f| {
+            f.after
+                .as_ref()
+                .is_some_and(|after| *after == "uninstalling")
+        })
+}
+
+/// The change that an undo without a time takes back. Its own writes do not count, so that a
+/// second run completes the first; nor does a deletion with another object, which has an undo of
+/// its own.
+fn last_change(changes: &[Change], is_helm: bool) -> Option<&Change> {
+    let mut made = changes
+        .iter()
+        .filter(|c| c.client != UNDO_CLIENT && c.cause.is_none());
+    if is_helm {
+        return made.find(|change| begins_helm_operation(change));
+    }
+    let last = made.next()?;
+    // The removal of a finalizer belongs to the deletion.
+    Some(
+        made.find(|c| c.verb == ChangeVerb::Delete && c.uid == last.uid)
+            .unwrap_or(last),
+    )
+}
+
+/// Refuses where the last change is not what the user can mean.
+async fn check_last_change(
+    rest: &RestClient,
+    changes: &[Change],
+    last: Option<&Change>,
+) -> Result<()> {
+    let (newest, object) = (&changes[0], text::object_arguments(&changes[0]));
+    if let Some(cause) = newest.cause {
+        let query = HistoryQuery {
+            before: Some(cause + 1),
+            limit: Some(1),
+            ..HistoryQuery::default()
+        };
+        let found = history::read(rest, &query).await?.changes;
+        let first = found.iter().find(|change| change.revision == cause);
+        let other = first.map_or_default(|first| {
+            format!("run `kontiki undo {}`, or ", text::object_arguments(first))
+        });
+        let time = newest.time;
+        bail!("{object} was deleted with what it belonged to: {other}add `--to {time:.0}`");
+    }
+    let is_creation =
+        |c: &&Change| c.verb == ChangeVerb::Create && KINDS_WITH_DATA.contains(&&*c.kind);
+    if let Some(creation) = last.filter(is_creation) {
+        let deletion = changes
+            .iter()
+            .find(|c| c.verb == ChangeVerb::Delete && c.revision < creation.revision);
+        let remedy = match deletion {
+            Some(deletion) => format!(
+                "to return to before its deletion, add `--to {:.0}`",
+                deletion.time
+            ),
+            None => "name a time with --to; `kontiki history` shows the changes".to_owned(),
+        };
+        bail!(
+            "the last change of {object} is its creation, at {:.0}; {remedy}",
+            creation.time
+        );
+    }
+    Ok(())
+}
+
+/// Sorts the changes by object, and keeps the objects that have a role.
+fn group(
+    changes: Vec<Change>,
+    role_of: impl Fn(&[Change]) -> Option<Role>,
+    keeps_recreated: bool,
+) -> Vec<ChangedObject> {
+    let mut by_object: BTreeMap<Key, Vec<Change>> = BTreeMap::new();
+    for change in changes {
+        by_object.entry(key(&change)).or_default().push(change);
+    }
+    let with_role = |changes: Vec<Change>| (role_of(&changes), changes);
+    let objects = Vec::from_iter(by_object.into_values().map(with_role));
+    let certain = objects
+        .iter()
+        .filter(|(role, _)| matches!(role, Some(Role::Named | Role::Member)));
+    let causes = BTreeSet::from_iter(certain.flat_map(|(_, all)| all).map(|c| c.revision));
+    let select = |(role, changes): (Option<Role>, Vec<Change>)| {
+        let is_caused = |c: &Change| c.cause.is_some_and(|cause| causes.contains(&cause));
+        let follower = changes.iter().rposition(is_caused).map(|at| {
+            let by_others = |c: &Change| c.client != UNDO_CLIENT && c.uid != changes[at].uid;
+            match keeps_recreated && changes[..at].iter().any(by_others) {
+                true => Role::Recreated,
+                false => Role::Follower,
+            }
+        });
+        let role = role.or(follower)?;
+        Some(ChangedObject { role, changes })
+    };
+    objects.into_iter().filter_map(select).collect()
+}
+
+pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selection> {
+    let Request {
+        kind,
+        name,
+        namespace,
+        to,
+    } = request;
+    let is_helm = kind == HELM;
+    let named = HistoryQuery {
+        namespace: namespace.clone(),
+        kind: if is_helm { "secrets" } else { kind }.into(),
+        name: if is_helm { "" } else { name }.into(),
+        limit: (!is_helm).then_some(RECENT_CHANGES),
+        ..HistoryQuery::default()
+    };
+    let page = history::read(rest, &named).await?;
+    let mut own = page.changes;
+    own.retain(|change| !is_helm || is_revision_of(name, change));
+    // A namespace may be older than the history of its objects.
+    let is_namespace = ["ns", "namespace", "namespaces"].contains(&&*kind.to_lowercase());
+    let is_whole_namespace = is_namespace && to.is_some();
+    ensure!(
+        !own.is_empty() || is_whole_namespace,
+        "the history has no change of {kind}/{name}{} since {:.0}",
+        if is_namespace {
+            String::new()
+        } else {
+            format!(" in the namespace {namespace}")
+        },
+        page.complete_since.unwrap_or_default()
+    );
+    let arguments = match own.first() {
+        _ if is_helm => format!("{HELM}/{name} -n {namespace}"),
+        Some(change) => text::object_arguments(change),
+        None => format!("namespace/{name}"),
+    };
+    let (title, start_time, start_revision, user) = match *to {
+        Some(time) => {
+            ensure!(time <= Timestamp::now(), "{time:.0} is in the future");
+            (format!("Return {arguments} to {time:.0}"), time, 0, "")
+        }
+        None => {
+            let last = last_change(&own, is_helm);
+            check_last_change(rest, &own, last).await?;
+            let last = last.with_context(|| {
+                format!(
+                    "the history has no change of {arguments} to take back; name a time with --to"
+                )
+            })?;
+            let what = match is_helm {
+                true => format!("{} ran Helm for the release {name}", last.user),
+                false => text::summary(last),
+            };
+            (
+                format!("Undo {:.0}: {what}", last.time),
+                last.time,
+                last.revision,
+                &*last.user,
+            )
+        }
+    };
+    let is_selected = |c: &Change| c.revision >= start_revision && to.is_none_or(|to| c.time > to);
+    let has_followers = own
+        .iter()
+        .any(|c| is_selected(c) && c.verb == ChangeVerb::Delete);
+    let mut query = HistoryQuery {
+        since: Some(start_time.checked_sub(CLOCK_SKEW_MAX)?),
+        limit: None,
+        has_objects: true,
+        has_secrets: true,
+        ..named
+    };
+    if has_followers || is_helm || is_whole_namespace {
+        (query.kind, query.name) = Default::default();
+        query.namespace = match own.first() {
+            _ if is_namespace => name.clone(),
+            Some(change) if !is_helm => change.namespace.clone(),
+            _ => String::new(),
+        };
+    }
+    let mut changes = history::read(rest, &query).await?.changes;
+    let newest = changes
+        .first()
+        .map_or((0, start_time), |c| (c.revision, c.time));
+    changes.retain(is_selected);
+
+    // Without a time, only the changes of one user are taken back.
+    let of_user = HistoryQuery {
+        user: user.to_owned(),
+        limit: Some(1),
+        has_objects: false,
+        ..query.clone()
+    };
+    let complete_since = history::read(rest, &of_user).await?.complete_since;
+    let warning = complete_since
+        .filter(|since| *since > start_time)
+        .map(|since| {
+            format!("the history may lack changes before {since:.0}, which are then not taken back")
+        });
+    let release = is_helm.then(|| (namespace.clone(), name.clone()));
+    let named_keys = BTreeSet::from_iter(own.iter().map(key));
+    let role_of = |changes: &[Change]| {
+        let mut versions = changes.iter().flat_map(|c| c.before.iter().chain(&c.after));
+        match &release {
+            _ if named_keys.contains(&key(&changes[0])) => Some(Role::Named),
+            _ if is_whole_namespace => Some(Role::Member),
+            Some(release) if versions.any(|object| is_in(release, object)) => Some(Role::Member),
+            // The history does not have the object of a creation.
+            Some(_) if changes.iter().all(|c| c.verb == ChangeVerb::Create) => {
+                Some(Role::Candidate)
+            }
+            _ => None,
+        }
+    };
+    Ok(Selection {
+        title,
+        arguments,
+        warning,
+        objects: group(changes, role_of, to.is_none()),
+        release,
+        query,
+        newest,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(revision: u64, name: &str, verb: ChangeVerb, (client, uid): (&str, &str)) -> Change {
+        Change {
+            revision,
+            name: name.into(),
+            verb,
+            client: client.into(),
+            uid: uid.into(),
+            ..Change::default()
+        }
+    }
+
+    fn caused(revision: u64, name: &str, cause: u64) -> Change {
+        Change {
+            cause: Some(cause),
+            ..change(revision, name, ChangeVerb::Delete, ("kubectl", "1"))
+        }
+    }
+
+    #[test]
+    fn the_last_change_is_neither_an_undo_nor_part_of_a_deletion() {
+        let edit = change(1, "a", ChangeVerb::Update, ("kubectl", "1"));
+        let undone = change(4, "a", ChangeVerb::Create, (UNDO_CLIENT, "2"));
+        let last = |changes: &[Change]| last_change(changes, false).map(|c| c.revision);
+        assert_eq!(
+            last(&[undone.clone(), caused(3, "a", 2), edit.clone()]),
+            Some(1)
+        );
+        let deletion = change(2, "a", ChangeVerb::Delete, ("kubectl", "1"));
+        let finalized = change(3, "a", ChangeVerb::Update, ("kubectl", "1"));
+        assert_eq!(last(&[undone, finalized, deletion, edit]), Some(2));
+    }
+
+    #[test]
+    fn followers_come_along_unless_someone_has_created_them_again() {
+        let changes = vec![
+            change(9, "again", ChangeVerb::Create, ("helm", "2")),
+            change(8, "undone", ChangeVerb::Create, (UNDO_CLIENT, "2")),
+            caused(7, "of another", 6),
+            caused(3, "again", 1),
+            caused(2, "undone", 1),
+            change(1, "owner", ChangeVerb::Delete, ("kubectl", "1")),
+        ];
+        let objects = group(
+            changes,
+            |all| (all[0].name == "owner").then_some(Role::Named),
+            true,
+        );
+        let roles = Vec::from_iter(objects.iter().map(|o| (&*o.changes[0].name, o.role)));
+        let wanted = [
+            ("again", Role::Recreated),
+            ("owner", Role::Named),
+            ("undone", Role::Follower),
+        ];
+        assert_eq!(roles, wanted);
+    }
+}
