@@ -30,8 +30,11 @@ mod pushed_images;
 mod repair;
 // Restores under workers that keep running.
 mod restore;
+// Drains and changed configuration.
+mod routine_changes;
 // The disks of earlier programs.
 mod stored_data;
+mod undo;
 // A worker of a lab behaves like a machine.
 mod worker;
 
