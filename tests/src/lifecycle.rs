@@ -55,6 +55,13 @@ pub struct Administrator<'a> {
     dir: tempfile::TempDir,
 }
 
+/// Adds options to a command line, before the `--` of a command for a container.
+fn with_options<'a>(arguments: &[&'a str], options: &[&'a str]) -> Vec<&'a str> {
+    let end = arguments.iter().position(|argument| *argument == "--");
+    let (own, command) = arguments.split_at(end.unwrap_or(arguments.len()));
+    [own, options, command].concat()
+}
+
 impl<'a> Administrator<'a> {
     /// Makes all nodes trust the key of test releases.
     ///
@@ -91,10 +98,8 @@ impl<'a> Administrator<'a> {
     /// It fails; the message has its output.
     pub fn run(&self, program: &Path, arguments: &[&str]) -> Result<String> {
         let kubeconfig = format!("--kubeconfig={}", self.kubeconfig().display());
-        crate::process::run(
-            &program.to_string_lossy(),
-            &[arguments, &[&kubeconfig]].concat(),
-        )
+        let arguments = with_options(arguments, &[&kubeconfig]);
+        crate::process::run(&program.to_string_lossy(), &arguments)
     }
 
     /// Runs `kontiki` with the words of a line.
@@ -110,14 +115,10 @@ impl<'a> Administrator<'a> {
     /// # Errors
     /// It fails; the message has its output.
     pub fn kubectl(&self, line: &str) -> Result<String> {
-        let options = format!(
-            "--cache-dir={} --request-timeout=5s",
-            self.dir.path().join("cache").display()
-        );
-        self.run(
-            Path::new("kubectl"),
-            &Vec::from_iter(line.split(' ').chain(options.split(' '))),
-        )
+        let cache = format!("--cache-dir={}", self.dir.path().join("cache").display());
+        let words = Vec::from_iter(line.split(' '));
+        let words = with_options(&words, &[&cache, "--request-timeout=5s"]);
+        self.run(Path::new("kubectl"), &words)
     }
 
     /// Reads and watches objects with its kubeconfig.

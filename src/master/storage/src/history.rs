@@ -252,7 +252,8 @@ impl History {
             true => (bytes_max / 10 * 9, ENTRIES_MAX / 10 * 9),
             false => (bytes_max, ENTRIES_MAX),
         };
-        let removed = run_cpu_bound(|| self.index.select_removals(expired_until, limits));
+        let removed =
+            run_cpu_bound(|| trim::select_removals(&self.index.all(), expired_until, limits));
         for ops in self.gaps_of(&removed, expired_until)?.chunks(BATCH_OPS) {
             self.write(ops.to_vec()).await?;
         }

@@ -120,9 +120,12 @@ pub(crate) async fn choose_default(handlers: &Handlers, containerd: &Path) -> &'
     }
 }
 
+/// containerd 1.6 ignores the path of a handler's shim, and looks for this name in its `PATH`.
+pub(crate) const STOCK_NAME: &str = "containerd-shim-runc-v2";
+
 /// Warns of a handler for containerd's own shim, in whose place containerd 1 finds Kontiki's.
 pub(crate) async fn check_stock_shim(handlers: &Handlers, containerd: &Path) {
-    let is_stock = |(_, binary): &(&String, &PathBuf)| binary.ends_with(crate::shim::STOCK_NAME);
+    let is_stock = |(_, binary): &(&String, &PathBuf)| binary.ends_with(STOCK_NAME);
     if let Some((handler, _)) = handlers.iter().find(is_stock)
         && version_in(&print_version(containerd).await.unwrap_or_default()).first() == Some(&1)
     {

@@ -8,13 +8,11 @@ use std::path::{Path, PathBuf};
 
 use kontiki_base::files;
 
-use crate::handlers::is_executable;
+use crate::handlers::{STOCK_NAME, is_executable};
 use crate::pause;
 
 /// Tools, and this crate, know a shim by the start of its name.
 const SHIM: &str = "containerd-shim-kontiki-v2";
-/// containerd 1.6 ignores the path of a handler's shim, and looks for this name in its `PATH`.
-pub(crate) const STOCK_NAME: &str = "containerd-shim-runc-v2";
 /// The shim looks for it there.
 const PAUSE: &str = "sandbox/pause";
 

@@ -35,7 +35,7 @@ pub fn fields(before: &Value, after: &Value) -> Vec<FieldChange> {
 /// The names of the items of a list, if all have different ones.
 fn item_names(list: Option<&Value>) -> Option<Vec<&str>> {
     let items = list.map_or(Some(&[][..]), |list| Some(list.as_array()?))?;
-    let names = items.iter().map(|item| item["name"].as_str());
+    let names = items.iter().map(|item| item.get("name")?.as_str());
     let names: Vec<&str> = names.collect::<Option<_>>()?;
     (BTreeSet::from_iter(&names).len() == names.len()).then_some(names)
 }

@@ -12,7 +12,6 @@ use kontiki_reconcile::history::ChangeVerb;
 use tokio::sync::{Notify, SetOnce};
 
 use super::entry::{EntryId, Header};
-use super::trim;
 
 /// The objects of one resource in one namespace, on which a user has a permission or not.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -265,14 +264,8 @@ impl Index {
         names.into_iter().map(Box::from).collect()
     }
 
-    /// The entries that have expired, or do not fit into the limits of bytes and entries.
-    pub(super) fn select_removals(
-        &self,
-        expired_until: Timestamp,
-        limits: (u64, usize),
-    ) -> Vec<Found> {
-        // Writes wait for the lock, so the selection works on a copy.
-        let all = self.entries.read().all.clone();
-        trim::select_removals(&all, expired_until, limits)
+    /// A copy, because writes wait for the lock.
+    pub(super) fn all(&self) -> Vec<Found> {
+        self.entries.read().all.clone()
     }
 }

@@ -60,7 +60,7 @@ impl Fixture {
     /// The objects whose entries go if this many stay, without repetitions.
     fn displaced(&self, entries_max: usize) -> BTreeSet<String> {
         let index = &self.history.index;
-        let removed = index.select_removals(Timestamp::MIN, (1 << 30, entries_max));
+        let removed = trim::select_removals(&index.all(), Timestamp::MIN, (1 << 30, entries_max));
         let name = |found: &Found| {
             let entry = self.history.read(found.id).unwrap().unwrap();
             entry.header().name.into_owned()
@@ -140,7 +140,7 @@ async fn displaced_entries_leave_a_gap_for_their_user_and_namespace() {
     fixture.change(("bot", "script"), "a").await;
     let displaced_at = fixture.clock.now();
     fixture.change(("bot", "script"), "a").await;
-    let removed = history.index.select_removals(Timestamp::MIN, (1 << 30, 1));
+    let removed = trim::select_removals(&history.index.all(), Timestamp::MIN, (1 << 30, 1));
     let gaps = history.gaps_of(&removed, Timestamp::MIN).unwrap();
     history.write(gaps).await.unwrap();
     let since = |namespace, user| history.complete_since(namespace, user).unwrap().unwrap();

@@ -31,7 +31,7 @@ fn sort_by_sum<'a, G: Eq + Hash>(
     entries.sort_by_key(|(key, _)| *key);
 }
 
-/// `all` is in the order of the revisions.
+/// The entries that have expired, or do not fit into the limits. `all` is in the order of the revisions.
 pub(super) fn select_removals(
     all: &[Found],
     expired_until: Timestamp,

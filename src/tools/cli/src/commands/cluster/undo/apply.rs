@@ -9,6 +9,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_api::{Reason, catalogue, object};
 use kontiki_client::RestClient;
 use kontiki_json::{Value, json};
+use kontiki_model::meta_v1::OwnerReference;
 use kontiki_model::{core_v1, metadata};
 use kontiki_reconcile::history::UNDO_CLIENT;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind, Request, Verb, if_exists};
@@ -56,23 +57,19 @@ async fn delete(client: &Client, step: &Step, uid: &str) -> Result<()> {
 /// what it lacks. `service` has no address.
 fn service_variants(service: &Value, former: &Value) -> Vec<(Value, Option<&'static str>)> {
     let with_address = |mut service: Value| {
-        for field in ["clusterIP", "clusterIPs"] {
-            if let Some(address) = former["spec"].get(field) {
-                service["spec"][field] = address.clone();
-            }
-        }
+        let (former, mut new) = (
+            core_v1::Service::of(former).spec(),
+            core_v1::Service::of_mut(&mut service),
+        );
+        new.spec().cluster_ip().copy_from(former.cluster_ip());
+        new.spec().cluster_ips().copy_from(former.cluster_ips());
         service
     };
     let mut without_ports = service.clone();
-    core_v1::Service::of_mut(&mut without_ports)
-        .spec()
-        .health_check_node_port()
-        .remove();
-    let ports = without_ports
-        .pointer_mut("/spec/ports")
-        .and_then(Value::as_array_mut);
-    for port in ports.into_iter().flatten() {
-        core_v1::ServicePort::of_mut(port).node_port().remove();
+    let mut fields = core_v1::Service::of_mut(&mut without_ports);
+    fields.spec().health_check_node_port().remove();
+    for mut port in fields.spec().ports().items() {
+        port.node_port().remove();
     }
     vec![
         (with_address(service.clone()), None),
@@ -134,9 +131,9 @@ async fn present_owners(
     wanted: &Value,
 ) -> Result<Vec<Value>> {
     let mut owners = Vec::new();
-    for former in object::list(wanted, &["metadata", "ownerReferences"]) {
-        let [version, kind, name] =
-            ["apiVersion", "kind", "name"].map(|f| object::text(former, &[f]));
+    for former in metadata(wanted).owner_references().iter() {
+        let (version, kind) = (former.api_version().get(), former.kind().get());
+        let name = former.name().get();
         let resource = match catalogue::by_api_version(version, kind) {
             Some(resource) => Some(resource),
             None => discover(rest, version, kind).await?,
@@ -154,8 +151,10 @@ async fn present_owners(
         };
         match owner.filter(|owner| !metadata(owner).is_deleting()) {
             Some(owner) => {
-                let mut reference = former.clone();
-                reference["uid"] = object::uid(&owner).into();
+                let mut reference = former.to_json();
+                OwnerReference::of_mut(&mut reference)
+                    .uid()
+                    .set(object::uid(&owner));
                 owners.push(reference);
             }
             None => {
@@ -175,21 +174,17 @@ async fn finish(rest: &RestClient, client: &Client, step: &Step, wanted: &Value)
     let owners = present_owners(rest, client, step, wanted).await?;
     let mut present = get(client, step).await?;
     let uid = object::uid(&present).to_owned();
-    if object::list(&present, &["metadata", "ownerReferences"]) != owners {
+    if metadata(&present).owner_references().items() != owners {
         let body = json!({"metadata": {"uid": uid, "ownerReferences": owners}});
         present = patch(client, step, &body).await?;
     }
-    let entries = |object, are_of_status: bool| {
-        let all = object::list(object, &["metadata", "managedFields"]).iter();
-        all.filter(move |e| {
-            (e["subresource"] == "status") == are_of_status && e["manager"] != UNDO_CLIENT
-        })
+    let entries = |object: &Value, are_of_status: bool| {
+        let all = metadata(object).managed_fields().iter();
+        let others = all.filter(|entry| entry.manager().get() != UNDO_CLIENT);
+        let wanted = others.filter(|e| (e.subresource().get() == "status") == are_of_status);
+        Vec::from_iter(wanted.map(|entry| entry.to_json()))
     };
-    let mut managers = Vec::from_iter(
-        entries(wanted, false)
-            .chain(entries(&present, true))
-            .cloned(),
-    );
+    let mut managers = [entries(wanted, false), entries(&present, true)].concat();
     // An empty list would leave them as they are.
     if managers.is_empty() {
         managers.push(json!({}));

@@ -3,10 +3,10 @@
 //! The changes are taken back one by one from the present object. So what controllers have written
 //! meanwhile stays, such as the replicas of an autoscaler or the node of a volume.
 
-use kontiki_api::core_v1::PodPhase;
-use kontiki_api::{Resource, catalogue, conditions, object};
+use kontiki_api::core_v1::{PodPhase, SecretType};
+use kontiki_api::{Resource, catalogue, object};
 use kontiki_json::{Map, Value};
-use kontiki_model::{core_v1, metadata, metadata_mut};
+use kontiki_model::{batch_v1, core_v1, metadata, metadata_mut};
 use kontiki_reconcile::history::{Change, ChangeVerb, FieldChange, UNDO_CLIENT};
 use kontiki_schema::patch::merge;
 use kontiki_snapshot::export::{self, manifest};
@@ -72,7 +72,7 @@ fn rewind(present: Option<&Value>, changes: &[Change]) -> Result<Option<Value>, 
         (_, Some(before), Some(after)) => match object {
             Ok(Some(mut object))
                 if object::uid(&object) == change.uid
-                    && object["apiVersion"] == before["apiVersion"] =>
+                    && object.get("apiVersion") == before.get("apiVersion") =>
             {
                 merge::apply(&mut object, merge::diff(after, before));
                 Ok(Some(object))
@@ -108,12 +108,12 @@ pub(super) fn update(resource: &Resource, present: &Value, wanted: &Value) -> Ac
     if is_resource_encrypted(&resource_prefix(resource.group, resource.plural)) {
         diff::hide_in_fields(&mut fields);
     }
-    // Removing a whole map would also remove the entries that are not compared.
+    // Removing all annotations would also remove the server's.
     let mut whole = to;
-    for name in from["metadata"].as_object().into_iter().flat_map(Map::keys) {
-        if from["metadata"][name.as_str()].is_object() {
-            object::map_mut(&mut whole, &["metadata", name]);
-        }
+    if metadata(&from).annotations().is_set() {
+        metadata_mut(&mut whole)
+            .annotations()
+            .default_to_json(Map::new());
     }
     let mut patch = merge::diff(&from, &whole);
     metadata_mut(&mut patch).uid().set(object::uid(present));
@@ -122,10 +122,9 @@ pub(super) fn update(resource: &Resource, present: &Value, wanted: &Value) -> Ac
 
 /// Why a deleted object does not come back.
 fn obstacle(resource: &Resource, wanted: &Value) -> Option<&'static str> {
-    let has_ended = |kind| {
-        conditions::of(wanted)
-            .iter()
-            .any(|c| c["type"] == kind && c["status"] == "True")
+    let has_ended = |kind: &str| {
+        let mut all = batch_v1::Job::of(wanted).status().conditions().iter();
+        all.any(|c| c.type_().get() == kind && c.status().get() == "True")
     };
     let phase = core_v1::Pod::of(wanted).status().phase();
     Some(match (resource.group, resource.plural) {
@@ -167,9 +166,9 @@ fn action(resource: &Resource, present: Option<&Value>, wanted: Option<&Value>) 
         (None, ..) => {
             let mut new = restorable(wanted);
             // A controller may take a missing finalizer for a finished cleanup.
-            if let Some(finalizers) = wanted["metadata"].get("finalizers") {
-                new["metadata"]["finalizers"] = finalizers.clone();
-            }
+            metadata_mut(&mut new)
+                .finalizers()
+                .copy_from(metadata(wanted).finalizers());
             Action::Create(new)
         }
     }
@@ -189,8 +188,10 @@ fn notes(resource: &Resource, action: &Action, object: &Value) -> Vec<String> {
     let reverts = tool.map(|tool| {
         format!("{tool} manages some of these objects, and returns them to what Git has at its next sync; suspend it, or change Git")
     });
-    let is_token =
-        resource.kind == "Secret" && object["type"] == "kubernetes.io/service-account-token";
+    let is_token = resource.kind == "Secret"
+        && core_v1::Secret::of(object)
+            .type_()
+            .is(SecretType::KubernetesIoServiceAccountToken);
     let consequence = match action {
         Action::Create(_) if resource.kind == "ServiceAccount" || is_token => {
             Some("earlier tokens of the ServiceAccounts stay invalid")
