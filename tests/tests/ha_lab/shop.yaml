@@ -13,7 +13,7 @@ spec:
         - name: web
           ports: [{containerPort: 80}]
           envFrom: [{secretRef: {name: db}}]
-          resources: {limits: {cpu: "1"}}
+          resources: {requests: {cpu: 30m}, limits: {cpu: "1"}}
 ---
 {kind: Service, metadata: {name: web}, spec: {selector: {app: web}, ports: [{port: 80}]}}
 ---

@@ -31,7 +31,8 @@ pub struct Observations {
 pub const LATENCY_BOUNDS_MS: [u64; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
 
 /// The requests to backends that have ended within [`TrafficSlot::LENGTH_MS`]. A latency lasts from
-/// the end of the request to the headers of the response, or until the proxy or its client gives up.
+/// the end of the request to the headers of the response, or until the proxy or its client gives
+/// up.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct TrafficSlot {
     /// The time since its start.

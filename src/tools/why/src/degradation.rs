@@ -261,7 +261,8 @@ async fn enter_dependencies(
             if seen.len() >= DEPENDENCIES_MAX || !seen.insert(key.clone()) {
                 continue;
             }
-            // Most words that look like a host are no Service, and say nothing if they cannot be read.
+            // Most words that look like a host are no Service, and say nothing if they cannot be
+            // read.
             let (namespace, name) = &key;
             let Ok(Some(service)) = inquiry
                 .get::<ServiceView>(known::services(), namespace, name)
@@ -528,7 +529,8 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome 
             Err(earlier) => (earlier, None),
         },
     };
-    // The gateway knows when requests were still good, and so which changes have preceded the bad ones.
+    // The gateway knows when requests were still good, and so which changes have preceded the bad
+    // ones.
     let is_about_requests =
         finding.evidence.symptom.is_some() || finding.evidence.more_load_within.is_some();
     if let Some(route) = route.filter(|route| is_about_requests && !route.suspects.is_empty()) {

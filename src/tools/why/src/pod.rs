@@ -176,12 +176,18 @@ async fn explain_unscheduled(inquiry: &mut Inquiry, pod: &Pod) -> Outcome {
     if text.contains("persistentvolumeclaim") || text.contains("volume") || text.contains("taint") {
         check_claims(inquiry, pod).await?;
     }
-    let finding = scheduling::explain(inquiry, pod, &condition.message).await;
+    let mut finding = scheduling::explain(inquiry, pod, &condition.message).await;
+    if let Some(remedy) =
+        quantities::remedy_for_cpus(pod).filter(|_| text.contains("insufficient cpu"))
+    {
+        finding.remedy = format!("{remedy} {}", finding.remedy);
+    }
     Err(finding.suspecting(scheduling_suspects(pod, &text)))
 }
 
 /// The fields behind the reasons in a scheduler's message, which is in lower case.
 fn scheduling_suspects(pod: &Pod, message: &str) -> Vec<Suspect> {
+    // Decides by text: a scheduler reports its filters only in this message.
     let mut all = Vec::new();
     for (reason, paths) in [
         ("affinity", &["nodeSelector", "affinity"][..]),

@@ -5,7 +5,7 @@ use kontiki_model::Field;
 
 use crate::inquiry::{Finding, Outcome};
 use crate::objects::Pod;
-use crate::suspects::{Edit, Suspect};
+use crate::suspects::Suspect;
 
 /// No container starts with less memory, or works with less storage.
 const BYTES_MIN: i64 = 1 << 20;
@@ -66,22 +66,6 @@ pub(crate) fn check(pod: &Pod) -> Outcome {
                 return Err(finding.suspecting([Suspect::limit(pod, name, resource)]));
             }
         }
-        let cpus = resources.requests().entry("cpu").get();
-        if !is_scheduled && cpus >= Quantity::from_units(CPUS_MAX) && !pod.conditions.is_empty() {
-            let text = cpus.to_string();
-            let paths = ["resources.requests.cpu", "resources.limits.cpu"];
-            return Err(Finding::cause(
-                format!(
-                    "no node takes the pod, and the CPU request of {of} is {text}, which is {} whole CPUs",
-                    cpus.to_int_rounded_up()
-                ),
-                format!(
-                    "Write {}m, if you meant thousandths of a CPU.",
-                    text.trim_end_matches('M').replace('k', "000")
-                ),
-            )
-            .suspecting([Suspect::container(pod, name, &paths).with(Edit::Raised)]));
-        }
     }
     for volume in pod.spec().volumes().iter().filter(|_| is_evicted) {
         if let Some(misread) = misread_bytes(volume.empty_dir().size_limit()) {
@@ -102,5 +86,20 @@ pub(crate) fn note_on_requests(pod: &Pod) -> Option<String> {
         Some(format!(
             "the memory request of the container {name} is {meaning}; did you mean {meant}?"
         ))
+    })
+}
+
+/// The remedy for a pod whose CPU request fits no node, if that has probably lost its unit.
+pub(crate) fn remedy_for_cpus(pod: &Pod) -> Option<String> {
+    pod.containers().find_map(|container| {
+        let cpus = container.resources().requests().entry("cpu").get();
+        (cpus >= Quantity::from_units(CPUS_MAX)).then(|| {
+            format!(
+                "The CPU request of the container {} is {} whole CPUs. Write {}m, if you meant thousandths.",
+                container.name().get(),
+                cpus.to_int_rounded_up(),
+                cpus.to_string().trim_end_matches('M').replace('k', "000")
+            )
+        })
     })
 }

@@ -370,7 +370,8 @@ async fn check_policies(
         return Ok(());
     }
     inquiry.has_policies = true;
-    // Connections are dropped after a policy has come or changed, or one that allowed them has gone.
+    // Connections are dropped after a policy has come or changed, or one that allowed them has
+    // gone.
     let policy_suspects = Vec::from_iter(namespaces.iter().map(|namespace| {
         let all = Suspect::named("NetworkPolicy", namespace, "", &["spec"]);
         all.with(Edit::AnyWrite).if_recent()

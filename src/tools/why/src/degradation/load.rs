@@ -100,7 +100,8 @@ fn present<T: Counters>(intervals: &[Interval<T>]) -> (T, u64) {
 
 /// What the load of a container shows.
 pub(crate) enum Judgement {
-    /// With how many times slower the container is for it, in percent, and what others have a share in.
+    /// With how many times slower the container is for it, in percent, and what others have a share
+    /// in.
     Finding(Finding, u64, Option<Shortage>),
     /// The CPU limit has held up the container's first seconds, which may have had requests.
     SlowStart(Finding),

@@ -22,6 +22,7 @@ const REQUESTS_MIN: u64 = 3;
 const ERRORS_PERCENT_MIN: u64 = 5;
 /// Good requests can follow a change for this long, as its rollout takes time.
 const ROLLOUT_TIME: SignedDuration = SignedDuration::from_mins(2);
+const SLOW_REMEDY: &str = "No limit or shortage of the cluster was found to explain that. Check the application's logs, and what it waits for.";
 
 /// A time in which requests were slow, or have failed.
 pub(crate) struct Incident {
@@ -84,26 +85,36 @@ fn incident(finding: Finding, bad: &TrafficSlot, last_good: Option<&TrafficSlot>
 }
 
 fn slowness(slots: &[TrafficSlot]) -> Option<Incident> {
-    [(SLOW_MS, 20), (SLOWER_MS, 50)].into_iter().find_map(|(latency_ms, percent_min)| {
-        let is_slow = |s: &TrafficSlot| text::percent(s.slower_than(latency_ms), s.requests()) >= percent_min;
-        let (slow, earlier) = split(slots, SLOW_RECENT_MS, is_slow)?;
-        let before = sum(earlier);
-        let was_faster = !earlier.is_empty() && average_ms(&before) * SLOWDOWN_MIN <= average_ms(&slow);
-        if latency_ms < SLOW_MS && !(was_faster && slow.requests() >= REQUESTS_MIN) {
-            return None;
-        }
-        let mut message = format!(
-            "the backends have taken {} on average to answer {}",
-            text::milliseconds(average_ms(&slow)),
-            text::count(slow.requests() as usize, "request")
-        );
-        if was_faster {
-            message += &format!(", and {} before", text::milliseconds(average_ms(&before)));
-        }
-        let finding = Finding::unknown(message).slow().with_symptom(Symptom::Slowness);
-        let remedy = "No limit or shortage of the cluster was found to explain that. Check the application's logs, and what it waits for.";
-        Some(incident(finding.with_remedy(remedy), &slow, earlier.first().filter(|_| was_faster)))
-    })
+    [(SLOW_MS, 20), (SLOWER_MS, 50)]
+        .into_iter()
+        .find_map(|(latency_ms, percent_min)| {
+            let is_slow = |s: &TrafficSlot| {
+                text::percent(s.slower_than(latency_ms), s.requests()) >= percent_min
+            };
+            let (slow, earlier) = split(slots, SLOW_RECENT_MS, is_slow)?;
+            let before = sum(earlier);
+            let was_faster =
+                !earlier.is_empty() && average_ms(&before) * SLOWDOWN_MIN <= average_ms(&slow);
+            if latency_ms < SLOW_MS && !(was_faster && slow.requests() >= REQUESTS_MIN) {
+                return None;
+            }
+            let mut message = format!(
+                "the backends have taken {} on average to answer {}",
+                text::milliseconds(average_ms(&slow)),
+                text::count(slow.requests() as usize, "request")
+            );
+            if was_faster {
+                message += &format!(", and {} before", text::milliseconds(average_ms(&before)));
+            }
+            let finding = Finding::unknown(message)
+                .slow()
+                .with_symptom(Symptom::Slowness);
+            Some(incident(
+                finding.with_remedy(SLOW_REMEDY),
+                &slow,
+                earlier.first().filter(|_| was_faster),
+            ))
+        })
 }
 
 fn errors(slots: &[TrafficSlot]) -> Option<Incident> {

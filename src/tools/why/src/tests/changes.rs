@@ -163,7 +163,14 @@ async fn an_amount_with_the_wrong_unit_is_spelled_out() {
     shop.edit(known::pods(), "web-1", |pod| {
         pod["status"]["reason"] = "".into();
         pod["spec"]["nodeName"] = "".into();
+        let message = "0/1 nodes are available: 1 Insufficient cpu.";
+        pod["status"]["conditions"] =
+            json!([{"type": "PodScheduled", "status": "False", "message": message}]);
     });
-    shop.expect("pod/web-1", Cause, &["500 whole CPUs", "Write 500m"])
-        .await;
+    shop.expect(
+        "pod/web-1",
+        Cause,
+        &["Insufficient cpu", "500 whole CPUs", "Write 500m"],
+    )
+    .await;
 }

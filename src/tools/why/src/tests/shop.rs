@@ -164,8 +164,8 @@ impl Shop {
             .record(self.change(minutes, object, path, values.map(Value::from)));
     }
 
-    /// Checks the verdict, and that the message, the remedy or a note has each of the texts. Returns
-    /// all three, one in each line.
+    /// Checks the verdict, and that the message, the remedy or a note has each of the texts.
+    /// Returns all three, one in each line.
     pub(super) async fn expect(
         self: &Arc<Self>,
         object: &str,

@@ -60,7 +60,8 @@ fn limit_suspect(measured: &Measured<'_>) -> Suspect {
     Suspect::limit(measured.pod, &measured.load.name, "cpu")
 }
 
-/// Whether a start that was throttled throughout has gone on into the next interval, and ended there.
+/// Whether a start that was throttled throughout has gone on into the next interval, and ended
+/// there.
 fn is_end_of_start(measured: &Measured<'_>, episode: &Episode<ContainerCounters>) -> bool {
     let is_continuous = |c: &ContainerCounters, duration_ms| {
         percent(c.throttled_periods * PERIOD_MS, duration_ms) >= CONTINUOUS_PERCENT_MIN
@@ -86,7 +87,8 @@ pub(super) fn throttling(measured: &Measured<'_>) -> Option<Judgement> {
             .find(|i| i.counters.cpu_us >= WORK_US_MIN)?;
         let share = percent(c.counters.throttled_periods, c.counters.periods);
         return (share >= MILD_PERCENT_MIN && c.age_ms < SHORTAGE_RECENT_MS).then(|| {
-            let (subject, limit) = (measured.subject(), limit_text(measured));
+            let subject = measured.subject();
+            let limit = limit_text(measured);
             Judgement::Note(format!("{subject} reaches {limit} in {share} % of the periods in which it runs, and waits little for it"))
         });
     };

@@ -13,6 +13,8 @@ use crate::text::{self, percent};
 
 /// An operation takes this long only on a disk that is slow or overloaded.
 const SLOW_MS: u64 = 50;
+/// The same without the wait for other operations. A rotating disk needs about 10 ms.
+const SLOW_ALONE_MS: u64 = 25;
 /// The same for a disk that is always busy, if the container is seen to wait.
 const CROWDED_MS: u64 = 10;
 /// Less waiting in an interval is not noticed.
@@ -103,7 +105,7 @@ pub(super) fn slow_episode(disk: &DiskLoad, is_waited_for: bool) -> Option<Episo
     episode(&disk.intervals, SHORTAGE_RECENT_MS, |c, duration_ms| {
         let busy = percent(c.busy_ms, duration_ms);
         // In a short burst, operations wait for one another on any disk.
-        let is_slow = c.busy_ms / c.operations.max(1) >= SLOW_MS
+        let is_slow = c.busy_ms / c.operations.max(1) >= SLOW_ALONE_MS
             || busy >= 50 && latency_ms(c) >= SLOW_MS
             || busy >= 80 && latency_ms(c) >= CROWDED_MS && is_waited_for;
         Sign::of(

@@ -238,6 +238,8 @@ fn a_disk_counts_only_for_a_container_that_uses_it() {
         .process_io_bytes = MIB;
     expect(&uncounted, "Cause", "its volume data");
     expect(&with_disk(90_000, fast), "", "");
+    expect(&with_disk(200, (200, 6000, 6000)), "Cause", "takes 30 ms");
+    expect(&with_disk(900, (900, 9000, 9000)), "", "");
     expect(&with_disk(500, (2000, 200_000, 2500)), "", "");
     for (writes, per_second, verdict) in [
         (25, 5, "Cause"),
