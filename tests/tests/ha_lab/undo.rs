@@ -65,7 +65,7 @@ fn a_namespace_comes_back_after_the_loss_of_the_leader() -> Result<()> {
         r#"-n shop patch serviceaccount default -p {"imagePullSecrets":[{"name":"a"}]}"#,
     )?;
     admin.wait_for("-n shop get deployment/web", "1/1")?;
-    let write = "-n shop exec deploy/web -- cp /etc/hostname /data/first-pod";
+    let write = "-n shop exec deploy/web -- busybox cp /etc/hostname /data/first-pod";
     admin.until("the pod is reached", || admin.kubectl(write))?;
     let read = "-n shop exec deploy/web -- cat /data/first-pod";
     let (data, service) = (admin.kubectl(read)?, get(&admin, "-n shop service/web")?);
@@ -121,6 +121,51 @@ fn a_namespace_comes_back_after_the_loss_of_the_leader() -> Result<()> {
     ensure!(order["spec"]["apples"] == 3);
     ensure!(receipt["metadata"]["ownerReferences"][0]["uid"] == uid(&order));
     Ok(())
+}
+
+#[test]
+fn scaling_down_odd_names_and_a_changed_type_are_undone() -> Result<()> {
+    const SET: &str = "
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}
+  selector: {matchLabels: {app: db}}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers: [{name: db, image: 'nginx:stable', volumeMounts: [{name: data, mountPath: /data}]}]
+  volumeClaimTemplates:
+  - {metadata: {name: data}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}}
+";
+    let lab = TestLab::start_with_masters(1, &["--workers", "1"])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
+    admin.apply(SET)?;
+    for name in ["a", "a?x"] {
+        admin.kubectl(&format!("create role {name} --verb=get --resource=pods"))?;
+    }
+    admin.kontiki("undo role/a?x --yes")?;
+    ensure!(admin.kubectl("get roles -o name")?.trim() == "role.rbac.authorization.k8s.io/a");
+
+    admin.kubectl("create service clusterip web --tcp=80")?;
+    let service = get(&admin, "service/web")?;
+    admin.patch_spec(
+        "service/web",
+        &json!({"type": "ExternalName", "externalName": "example.com"}),
+    )?;
+    admin.kontiki("undo service/web --yes")?;
+    ensure!(get(&admin, "service/web")?["spec"] == service["spec"]);
+
+    admin.wait_for("get statefulset/db", "1/1")?;
+    admin.kubectl("exec db-0 -- busybox touch /data/kept")?;
+    admin.kubectl("scale statefulset/db --replicas=0")?;
+    admin.kubectl("wait --for=delete pvc/data-db-0")?;
+    admin.kontiki("undo statefulset/db --yes")?;
+    admin.wait_for("get statefulset/db", "1/1")?;
+    admin.kubectl("exec db-0 -- cat /data/kept").map(drop)
 }
 
 /// What users have written of the objects in `shop`, with the names of their owners.

@@ -19,8 +19,10 @@ pub fn percent_encode(text: &str) -> String {
 /// Returns the method, the path with its query, and the media type of the body.
 pub(crate) fn to_http_parts(request: &Request) -> (http::Method, String, &'static str) {
     let is_collection = request.verb == Verb::Create && request.subresource.is_empty();
-    let name = (!is_collection).then_some(request.name.as_str());
-    let mut path = request.resource.path(non_empty(&request.namespace), name);
+    // The name of a Role may have almost any character.
+    let name = (!is_collection).then(|| percent_encode(&request.name));
+    let namespace = percent_encode(&request.namespace);
+    let mut path = (request.resource).path(non_empty(&namespace), name.as_deref());
     if !request.subresource.is_empty() {
         path.push('/');
         path.push_str(request.subresource);
@@ -102,6 +104,12 @@ mod tests {
     use kontiki_reconcile::PatchKind;
 
     use super::*;
+
+    #[test]
+    fn a_name_stays_one_segment() {
+        let (_, path, _) = http_parts_for(Verb::Get, "a b?c", "");
+        assert!(path.contains("/pods/a%20b%3Fc?"), "{path}");
+    }
 
     fn http_parts_for(
         verb: Verb,

@@ -20,10 +20,14 @@ pub fn is_derived(group: &str, resource: &str, object: &Value) -> bool {
         | ("apps", "replicasets" | "controllerrevisions")
         | ("batch", "jobs")
         | ("discovery.k8s.io", "endpointslices") => metadata.controller().is_set(),
-        // A pod refuses an ephemeral volume whose claim it does not own.
-        ("", "persistentvolumeclaims") | ("resource.k8s.io", "resourceclaims") => {
-            metadata.controller().kind().get() == "Pod"
+        // A pod refuses an ephemeral volume whose claim it does not own. The claim of a
+        // StatefulSet, which its pod owns while it is scaled down, ends with the pod's name instead.
+        ("", "persistentvolumeclaims") => {
+            let (owner, name) = (metadata.controller(), metadata.name().get());
+            let pod = owner.name().get();
+            owner.kind().get() == "Pod" && !name.ends_with(&format!("-{pod}"))
         }
+        ("resource.k8s.io", "resourceclaims") => metadata.controller().kind().get() == "Pod",
         ("", "endpoints") => {
             let manager = metadata
                 .labels()

@@ -96,6 +96,7 @@ impl History {
         let history = self.clone();
         tasks.spawn_until_cancelled("history", async move {
             let mut registration = None;
+            let mut retention = history.retention.clone();
             loop {
                 if registration.is_none() {
                     let (all, index) = (Range::prefix(keys::HISTORY), history.index.clone());
@@ -110,7 +111,11 @@ impl History {
                     tracing::warn!(%error, "cannot remove old changes from the history");
                 }
                 tokio::time::sleep(CHECK_INTERVAL_MIN).await;
-                let _ = tokio::time::timeout(CHECK_INTERVAL_MAX, history.index.grown()).await;
+                tokio::select! {
+                    () = history.index.grown() => {}
+                    Ok(()) = retention.changed() => {}
+                    () = tokio::time::sleep(CHECK_INTERVAL_MAX) => {}
+                }
             }
         });
     }

@@ -9,8 +9,9 @@ use kontiki_reconcile::history::{FieldChange, HIDDEN};
 /// the UID and the resourceVersion of an object, but keep its annotations.
 pub const SPEC_ID_ANNOTATION: &str = "kontiki.dev/spec-id";
 /// The annotations that the cluster sets after a change.
-pub const SERVER_ANNOTATIONS: [&str; 3] = [
+pub const SERVER_ANNOTATIONS: [&str; 4] = [
     SPEC_ID_ANNOTATION,
+    "kontiki.dev/reload-record",
     kontiki_api::own_kinds::AUTHOR_ANNOTATION,
     "deployment.kubernetes.io/revision",
 ];

@@ -47,7 +47,7 @@ pub struct Found {
     /// The size of its key and value; 0 once it is removed.
     pub(super) bytes: u32,
     pub(super) name_hash: u16,
-    is_deletion: bool,
+    pub(super) is_deletion: bool,
 }
 
 /// Selects entries. Empty and absent fields select all.

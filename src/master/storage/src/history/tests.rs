@@ -134,6 +134,20 @@ async fn a_loop_displaces_only_its_own_entries() {
 }
 
 #[tokio::test]
+async fn the_deletion_of_a_namespace_outlasts_those_of_its_objects() {
+    let fixture = fixture().await;
+    let deletion = Header {
+        verb: ChangeVerb::Delete,
+        resource: "namespaces",
+        ..header(("anna", "kubectl"), "shop")
+    };
+    let op = fixture.history.record(deletion, (&[], &[]), false);
+    fixture.history.write(vec![op]).await.unwrap();
+    fixture.change(("anna", "kubectl"), "later").await;
+    assert_eq!(Vec::from_iter(fixture.displaced(1)), ["later"]);
+}
+
+#[tokio::test]
 async fn displaced_entries_leave_a_gap_for_their_user_and_namespace() {
     let fixture = fixture().await;
     let (history, start) = (&fixture.history, fixture.clock.now());

@@ -31,7 +31,7 @@ fn sort_by_sum<'a, G: Eq + Hash>(
     entries.sort_by_key(|(key, _)| *key);
 }
 
-/// The entries that have expired, or do not fit into the limits. `all` is in the order of the revisions.
+/// The entries that have expired, or do not fit into the limits. `all` is ordered by revision.
 pub(super) fn select_removals(
     all: &[Found],
     expired_until: Timestamp,
@@ -46,6 +46,12 @@ pub(super) fn select_removals(
     let object = |entry: &Found| (client(entry), Arc::as_ptr(&entry.scope), entry.name_hash);
     let is_repeated = |count| u64::from(count > CHANGES_OF_OBJECT_MAX);
     sort_by_sum(&mut ranked, object, |_| 1, is_repeated);
+    // An undo finds what a namespace or a definition has had by their own, older deletion.
+    let has_contents = |entry: &Found| {
+        entry.is_deletion
+            && ["namespaces", "customresourcedefinitions"].contains(&&*entry.scope.resource)
+    };
+    ranked.sort_by_key(|(is_repeated, entry)| (*is_repeated, !has_contents(entry)));
     sort_by_sum(&mut ranked, client, weight, |sum| sum);
     sort_by_sum(&mut ranked, |entry| &*entry.author.user, weight, |sum| sum);
     let mut bytes = 0;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_api::{Resource, catalogue, object};
-use kontiki_client::RestClient;
+use kontiki_client::{RestClient, percent_encode};
 use kontiki_json::Value;
 use kontiki_reconcile::PatchKind;
 use kontiki_schema::yaml;
@@ -117,7 +117,8 @@ pub(crate) async fn apply_text(
 ) -> Result<()> {
     for manifest in parse(namespace, text)? {
         let (resource, name) = (manifest.resource, &manifest.name);
-        let path = resource.path(Some(&manifest.namespace), Some(name));
+        let [namespace, escaped] = [&manifest.namespace, name].map(|text| percent_encode(text));
+        let path = resource.path(Some(&namespace), Some(&escaped));
         let path = format!("{path}?fieldManager=kontiki&force=true");
         let body = Bytes::from(serde_json::to_vec(&manifest.object)?);
         let reference =

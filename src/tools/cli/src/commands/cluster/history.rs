@@ -5,16 +5,21 @@ pub(super) mod text;
 use anyhow::{Context, Result, bail};
 use http::Method;
 use jiff::{Span, SpanRelativeTo, Timestamp};
+use kontiki_api::{Resource, catalogue, interned};
 use kontiki_auth::authorizer::HISTORY_PATH;
 use kontiki_client::{RestClient, percent_encode};
-use kontiki_reconcile::history::{HistoryPage, HistoryQuery};
+use kontiki_json::Value;
+use kontiki_model::metadata;
+use kontiki_reconcile::history::{Change, HistoryPage, HistoryQuery};
 
 use crate::cluster_access::ReportArgs;
-use crate::endpoint;
 use crate::output::{self, Confirmation, print};
 use crate::program::{Command, Program, block_on};
+use crate::{endpoint, raw};
 
 pub(super) const NO_HISTORY: &str = "this cluster keeps no history: its store.historyRetention is 0s, or its upgrade to 0.3.0 is not finalized";
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Shows who has changed what, and when
 #[derive(Debug, clap::Parser)]
@@ -80,6 +85,20 @@ pub(super) fn parse_object(words: &[String]) -> Result<(String, String)> {
     }
 }
 
+/// The resource of a change, also if it is no longer served.
+pub(super) fn resource_of(change: &Change) -> &'static Resource {
+    let Change {
+        api_version,
+        resource,
+        kind,
+        namespace,
+        ..
+    } = change;
+    catalogue::by_api_version(api_version, kind).unwrap_or_else(|| {
+        interned::custom_resource(api_version, resource, kind, !namespace.is_empty())
+    })
+}
+
 async fn request(
     client: &RestClient,
     method: Method,
@@ -142,6 +161,22 @@ async fn erase(args: &HistoryCommand, client: &RestClient, mut query: HistoryQue
     })?;
     let object = text::object_arguments(newest);
     (args.confirmation).ask(&format!("the changes of {object} can then not be undone"))?;
+    let present = raw::api_client(client);
+    let present = present.get_opt::<Value>(resource_of(newest), &newest.namespace, &newest.name);
+    if let Some(present) = present.await? {
+        let has_copy = metadata(&present)
+            .annotations()
+            .entry(LAST_APPLIED)
+            .is_set();
+        output::print_error(&match has_copy {
+            true => format!(
+                "warning: the annotation {LAST_APPLIED} of {object} may still have the value; remove it or apply the new value, and erase again"
+            ),
+            false => format!(
+                "note: the present values of {object} enter the history with its next change"
+            ),
+        });
+    }
     query.limit = None;
     let Erasure { erased } =
         endpoint::parse_response(&request(client, Method::DELETE, &query).await?)?;

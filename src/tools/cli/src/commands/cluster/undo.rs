@@ -15,15 +15,15 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use jiff::Timestamp;
-use kontiki_api::object;
+use kontiki_api::{Reason, object};
 use kontiki_client::RestClient;
 use kontiki_json::Value;
 use kontiki_model::{core_v1, metadata};
-use kontiki_reconcile::Client;
 use kontiki_reconcile::history::{ChangeVerb, HistoryQuery, UNDO_CLIENT};
+use kontiki_reconcile::{CallError, Client};
 use tokio::time::Instant;
 
-use super::claims::{self, ClaimPlan, DataSource, NoData};
+use super::claims::{self, ClaimPlan, DataSource, NoData, Observed};
 use super::history::{self, parse_object, parse_time, text};
 use crate::cluster_access::ClusterAccess;
 use crate::output::{self, Confirmation, print};
@@ -157,6 +157,11 @@ async fn former_volume(rest: &RestClient, claim: &Value) -> Result<Option<Value>
         .and_then(|c| c.before))
 }
 
+fn is_forbidden(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref().and_then(CallError::api_error);
+    refusal.is_some_and(|refusal| refusal.reason() == Reason::Forbidden)
+}
+
 async fn make_plan(
     args: &UndoCommand,
     request: &Request,
@@ -186,15 +191,20 @@ async fn make_plan(
     for step in steps.iter().filter(|s| s.action == Action::RestoreClaim) {
         let (namespace, object) = (&step.change.namespace, text::object_arguments(&step.change));
         let claim = step.wanted.as_ref().expect("a restored claim is wanted");
-        let denied =
-            || format!("cannot look for the data of {object}, which needs an administrator");
-        if !observed.contains_key(namespace) {
-            let found = claims::observe(rest, client, namespace).await;
-            observed.insert(namespace, found.with_context(denied)?);
-        }
-        let volume = former_volume(rest, claim).await.with_context(denied)?;
         let may_be_empty = args.allow_empty.iter().any(|c| c == object::name(claim));
-        match claims::plan(claim, volume.as_slice(), &observed[namespace], may_be_empty) {
+        if !observed.contains_key(namespace) {
+            observed.insert(namespace, claims::observe(rest, client, namespace).await);
+        }
+        let nothing = Observed::default();
+        let (observed, volume) = match &observed[namespace] {
+            Ok(observed) => (observed, former_volume(rest, claim).await?),
+            Err(e) if is_forbidden(e) && may_be_empty => (&nothing, None),
+            Err(e) if is_forbidden(e) => {
+                bail!("bringing back the data of {object} needs an administrator: {e:#}")
+            }
+            Err(e) => bail!("cannot look for the data of {object}: {e:#}"),
+        };
+        match claims::plan(claim, volume.as_slice(), observed, may_be_empty) {
             Ok(plan) => plans.entry(namespace.clone()).or_default().push(plan),
             Err(NoData::Deleting) => return Ok(Err(StillDeleting(object))),
             Err(e) => missing += &format!("\n  {object}: {e}"),
@@ -279,7 +289,9 @@ async fn run(args: &UndoCommand) -> Result<()> {
     let (object, to) = (&plan.selection.arguments, args.to);
     let to = to.map_or_default(|time| format!(" --to {time}"));
     result.with_context(|| {
-        format!("the undo is incomplete; to go on, run `kontiki undo {object}{to}`")
+        format!(
+            "the undo is incomplete; once the cause is removed, run `kontiki undo {object}{to}`"
+        )
     })?;
     match plan.selection.time_before_undo(&rest).await {
         Ok(Some(time)) => print(&format!(

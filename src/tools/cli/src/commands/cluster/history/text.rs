@@ -16,12 +16,19 @@ const ONE_LINE_CHARS_MAX: usize = 60;
 /// Changed lines of one value. `-o json` has all.
 const LINES_MAX: usize = 40;
 
-/// The object of a change as kubectl names it.
-pub(crate) fn object_name(change: &Change) -> String {
+/// The object of a change as kubectl names it, quoted for a shell if need be.
+fn object_name(change: &Change) -> String {
     let is_built_in = catalogue::by_api_version(&change.api_version, &change.kind).is_some();
     let group = change.api_version.rsplit_once('/').filter(|_| !is_built_in);
     let group = group.map_or_default(|(group, _)| format!(".{group}"));
-    format!("{}{group}/{}", change.kind.to_lowercase(), change.name)
+    let word = format!("{}{group}/{}", change.kind.to_lowercase(), change.name);
+    match word
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "./:-_".contains(c))
+    {
+        true => word,
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
 }
 
 /// The object with its namespace, as commands take it.

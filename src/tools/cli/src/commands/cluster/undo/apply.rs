@@ -53,7 +53,7 @@ async fn delete(client: &Client, step: &Step, uid: &str) -> Result<()> {
     Ok(if_exists(client.api().call(request).await).map(drop)?)
 }
 
-/// A new Service with its former address and node ports, and then with fewer of them, each with
+/// A Service or its patch with the former address and node ports, and then with fewer of them, each with
 /// what it lacks. `service` has no address.
 fn service_variants(service: &Value, former: &Value) -> Vec<(Value, Option<&'static str>)> {
     let with_address = |mut service: Value| {
@@ -79,40 +79,56 @@ fn service_variants(service: &Value, former: &Value) -> Vec<(Value, Option<&'sta
     ]
 }
 
-async fn create(client: &Client, step: &Step, new: &Value, deadline: Instant) -> Result<()> {
-    let wanted = step.wanted.as_ref().expect("a new object is wanted");
+async fn create(
+    client: &Client,
+    step: &Step,
+    new: &Value,
+    deadline: Instant,
+) -> Result<(), CallError> {
+    loop {
+        match client
+            .create(step.resource, &step.change.namespace, new)
+            .await
+        {
+            Err(e) if e.is_not_found() && Instant::now() < deadline => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            // A controller was faster, as with the ServiceAccount `default`.
+            Err(e) if e.is_already_exists() => {
+                let wanted = step.wanted.as_ref().expect("a new object is wanted");
+                return match plan::update(step.resource, &get(client, step).await?, wanted) {
+                    Action::Update { patch: body, .. } => {
+                        patch(client, step, &body).await.map(drop)
+                    }
+                    _ => Ok(()),
+                };
+            }
+            result => return result.map(drop),
+        }
+    }
+}
+
+/// Sends a new object or a patch. That of a Service is repeated without what another has taken.
+async fn write(
+    step: &Step,
+    body: &Value,
+    send: impl AsyncFn(&Value) -> Result<(), CallError>,
+) -> Result<()> {
+    let has_address = |service: &Value| core_v1::Service::of(service).spec().cluster_ip().is_set();
+    let former = (step.wanted.as_ref()).filter(|_| !step.present.as_ref().is_some_and(has_address));
     let variants = match (step.resource.group, step.resource.kind) {
-        ("", "Service") => service_variants(new, wanted),
-        _ => vec![(new.clone(), None)],
+        ("", "Service") => service_variants(body, former.unwrap_or(&Value::Null)),
+        _ => vec![(body.clone(), None)],
     };
     let mut refusal = None;
-    for (object, lost) in variants {
-        let created = loop {
-            match client
-                .create(step.resource, &step.change.namespace, &object)
-                .await
-            {
-                Err(e) if e.is_not_found() && Instant::now() < deadline => {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
-                result => break result,
-            }
-        };
-        match (created, lost) {
-            (Ok(_), None) => return Ok(()),
-            (Ok(_), Some(lost)) => {
+    for (body, lost) in variants {
+        match (send(&body).await, lost) {
+            (Ok(()), None) => return Ok(()),
+            (Ok(()), Some(lost)) => {
                 let object = object_arguments(&step.change);
                 return print(&format!(
                     "{object} has a new {lost}, as the former is in use."
                 ));
-            }
-            // A controller was faster, as with the ServiceAccount `default`.
-            (Err(e), _) if e.is_already_exists() => {
-                let action = plan::update(step.resource, &get(client, step).await?, wanted);
-                if let Action::Update { patch: body, .. } = action {
-                    patch(client, step, &body).await?;
-                }
-                return Ok(());
             }
             (Err(e), _) if e.api_error().is_some_and(|e| e.reason() == Reason::Invalid) => {
                 refusal = Some(e);
@@ -134,6 +150,10 @@ async fn present_owners(
     for former in metadata(wanted).owner_references().iter() {
         let (version, kind) = (former.api_version().get(), former.kind().get());
         let name = former.name().get();
+        // A StatefulSet gives a claim to its pod only to delete it.
+        if (step.resource.kind, kind) == ("PersistentVolumeClaim", "Pod") {
+            continue;
+        }
         let resource = match catalogue::by_api_version(version, kind) {
             Some(resource) => Some(resource),
             None => discover(rest, version, kind).await?,
@@ -207,9 +227,17 @@ pub(super) async fn apply(rest: &RestClient, client: &Client, plan: &Plan) -> Re
             Action::Keep(_) => continue,
             Action::Nothing if !step.is_unfinished => continue,
             Action::Nothing => Ok(()),
-            Action::Create(new) => create(client, step, new, deadline).await,
+            Action::Create(new) => {
+                write(step, new, async |new| {
+                    create(client, step, new, deadline).await
+                })
+                .await
+            }
             Action::Update { patch: body, .. } => {
-                (patch(client, step, body).await.map(drop)).map_err(Into::into)
+                write(step, body, async |body| {
+                    patch(client, step, body).await.map(drop)
+                })
+                .await
             }
             Action::Delete { uid } => delete(client, step, uid).await,
             Action::RestoreClaim => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail, ensure};
 use jiff::{SignedDuration, Timestamp};
-use kontiki_api::{Resource, catalogue, interned};
+use kontiki_api::Resource;
 use kontiki_client::RestClient;
 use kontiki_json::Value;
 use kontiki_model::metadata;
@@ -17,6 +17,8 @@ const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 const TICK: SignedDuration = SignedDuration::from_micros(1);
 /// The changes of the named object among which the last one is searched.
 const RECENT_CHANGES: usize = 1000;
+const PRUNING_TIME_MAX: SignedDuration = SignedDuration::from_secs(10);
+const STATEFUL_SET: &str = "StatefulSet";
 const HELM: &str = "helm";
 /// Undoing their creation would delete data, so it needs `--to`.
 const KINDS_WITH_DATA: [&str; 4] = [
@@ -59,15 +61,7 @@ pub(super) struct ChangedObject {
 impl ChangedObject {
     /// In the version of the oldest change, whose object comes back.
     pub(super) fn resource(&self) -> &'static Resource {
-        let c = self.changes.last().expect("there is a change");
-        catalogue::by_api_version(&c.api_version, &c.kind).unwrap_or_else(|| {
-            interned::custom_resource(
-                &c.api_version,
-                &c.resource,
-                &c.kind,
-                !c.namespace.is_empty(),
-            )
-        })
+        history::resource_of(self.changes.last().expect("there is a change"))
     }
 }
 
@@ -160,7 +154,13 @@ fn last_change(changes: &[Change], is_helm: bool) -> Option<&Change> {
         .iter()
         .filter(|c| c.client != UNDO_CLIENT && c.cause.is_none());
     if is_helm {
-        return made.find(|change| begins_helm_operation(change));
+        let begin = made.find(|change| begins_helm_operation(change))?;
+        // Just before an upgrade adds a revision, it removes the oldest ones.
+        let is_pruning = |c: &&Change| {
+            let is_upgrade = begin.verb == ChangeVerb::Create && !begin.name.ends_with(".v1");
+            is_upgrade && c.verb == ChangeVerb::Delete && c.time > begin.time - PRUNING_TIME_MAX
+        };
+        return Some(made.take_while(is_pruning).last().unwrap_or(begin));
     }
     let last = made.next()?;
     // The removal of a finalizer belongs to the deletion.
@@ -175,6 +175,7 @@ async fn check_last_change(
     rest: &RestClient,
     changes: &[Change],
     last: Option<&Change>,
+    is_helm: bool,
 ) -> Result<()> {
     let (newest, object) = (&changes[0], text::object_arguments(&changes[0]));
     if let Some(cause) = newest.cause {
@@ -188,8 +189,17 @@ async fn check_last_change(
         let other = first.map_or_default(|first| {
             format!("run `kontiki undo {}`, or ", text::object_arguments(first))
         });
-        let time = newest.time;
-        bail!("{object} was deleted with what it belonged to: {other}add `--to {time:.0}`");
+        let time = newest.time - TICK;
+        bail!("{object} was deleted with what it belonged to: {other}add `--to {time}`");
+    }
+    let is_undone_creation =
+        last.is_some_and(|c| c.verb == ChangeVerb::Create && c.uid == newest.uid);
+    if (newest.verb, &*newest.client) == (ChangeVerb::Delete, UNDO_CLIENT)
+        && !is_undone_creation
+        && !is_helm
+    {
+        let time = newest.time - TICK;
+        bail!("{object} was deleted by an undo; to bring it back, add `--to {time}`");
     }
     let is_creation =
         |c: &&Change| c.verb == ChangeVerb::Create && KINDS_WITH_DATA.contains(&&*c.kind);
@@ -199,8 +209,8 @@ async fn check_last_change(
             .find(|c| c.verb == ChangeVerb::Delete && c.revision < creation.revision);
         let remedy = match deletion {
             Some(deletion) => format!(
-                "to return to before its deletion, add `--to {:.0}`",
-                deletion.time
+                "to return to before its deletion, add `--to {}`",
+                deletion.time - TICK
             ),
             None => "name a time with --to; `kontiki history` shows the changes".to_owned(),
         };
@@ -210,6 +220,18 @@ async fn check_last_change(
         );
     }
     Ok(())
+}
+
+/// Whether it is the deletion of a claim by the scaling down of a StatefulSet.
+fn is_scaled_away(change: &Change, set: &Change) -> bool {
+    let owner = change
+        .before
+        .as_ref()
+        .map(|claim| metadata(claim).controller());
+    let pod = owner.and_then(|owner| owner.name().get().rsplit_once('-'));
+    (change.verb, &*change.kind) == (ChangeVerb::Delete, "PersistentVolumeClaim")
+        && change.namespace == set.namespace
+        && pod.is_some_and(|(name, _)| name == set.name)
 }
 
 /// Sorts the changes by object, and keeps the objects that have a role.
@@ -227,9 +249,15 @@ fn group(
     let certain = objects
         .iter()
         .filter(|(role, _)| matches!(role, Some(Role::Named | Role::Member)));
-    let causes = BTreeSet::from_iter(certain.flat_map(|(_, all)| all).map(|c| c.revision));
+    let certain = Vec::from_iter(certain.flat_map(|(_, all)| all));
+    let causes = BTreeSet::from_iter(certain.iter().map(|change| change.revision));
+    let sets = certain.into_iter().filter(|c| c.kind == STATEFUL_SET);
+    let sets = Vec::from_iter(sets.cloned());
     let select = |(role, changes): (Option<Role>, Vec<Change>)| {
-        let is_caused = |c: &Change| c.cause.is_some_and(|cause| causes.contains(&cause));
+        let is_caused = |c: &Change| {
+            c.cause.is_some_and(|cause| causes.contains(&cause))
+                || sets.iter().any(|set| is_scaled_away(c, set))
+        };
         let follower = changes.iter().rposition(is_caused).map(|at| {
             let by_others = |c: &Change| c.client != UNDO_CLIENT && c.uid != changes[at].uid;
             match keeps_recreated && changes[..at].iter().any(by_others) {
@@ -266,12 +294,7 @@ pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selec
     let is_whole_namespace = is_namespace && to.is_some();
     ensure!(
         !own.is_empty() || is_whole_namespace,
-        "the history has no change of {kind}/{name}{} since {:.0}",
-        if is_namespace {
-            String::new()
-        } else {
-            format!(" in the namespace {namespace}")
-        },
+        "the history has no change of {kind}/{name} since {:.0}; if it is in another namespace than {namespace}, add -n",
         page.complete_since.unwrap_or_default()
     );
     let arguments = match own.first() {
@@ -286,7 +309,7 @@ pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selec
         }
         None => {
             let last = last_change(&own, is_helm);
-            check_last_change(rest, &own, last).await?;
+            check_last_change(rest, &own, last, is_helm).await?;
             let last = last.with_context(|| {
                 format!(
                     "the history has no change of {arguments} to take back; name a time with --to"
@@ -307,7 +330,7 @@ pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selec
     let is_selected = |c: &Change| c.revision >= start_revision && to.is_none_or(|to| c.time > to);
     let has_followers = own
         .iter()
-        .any(|c| is_selected(c) && c.verb == ChangeVerb::Delete);
+        .any(|c| is_selected(c) && (c.verb == ChangeVerb::Delete || c.kind == STATEFUL_SET));
     let mut query = HistoryQuery {
         since: Some(start_time.checked_sub(CLOCK_SKEW_MAX)?),
         limit: None,
@@ -402,6 +425,17 @@ mod tests {
         let deletion = change(2, "a", ChangeVerb::Delete, ("kubectl", "1"));
         let finalized = change(3, "a", ChangeVerb::Update, ("kubectl", "1"));
         assert_eq!(last(&[undone, finalized, deletion, edit]), Some(2));
+    }
+
+    #[test]
+    fn an_upgrade_of_helm_begins_with_its_pruning() {
+        let by_helm = |revision, name, verb| change(revision, name, verb, ("Helm", ""));
+        let changes = [
+            by_helm(4, "a.v3", ChangeVerb::Create),
+            by_helm(3, "a.v1", ChangeVerb::Delete),
+            by_helm(2, "a.v2", ChangeVerb::Update),
+        ];
+        assert_eq!(last_change(&changes, true).map(|c| c.revision), Some(3));
     }
 
     #[test]
