@@ -20,8 +20,8 @@ pub fn is_derived(group: &str, resource: &str, object: &Value) -> bool {
         | ("apps", "replicasets" | "controllerrevisions")
         | ("batch", "jobs")
         | ("discovery.k8s.io", "endpointslices") => metadata.controller().is_set(),
-        // A pod refuses an ephemeral volume whose claim it does not own. The claim of a
-        // StatefulSet, which its pod owns while it is scaled down, ends with the pod's name instead.
+        // A pod refuses an ephemeral volume whose claim it does not own. A StatefulSet that is
+        // scaled down also gives a claim to its pod, but that one ends with the pod's name.
         ("", "persistentvolumeclaims") => {
             let (owner, name) = (metadata.controller(), metadata.name().get());
             let pod = owner.name().get();

@@ -52,13 +52,16 @@ trait RolledWorkload: View {
 
     fn observed_generation(&self) -> i64;
 
+    /// Whether all pods have the present template.
+    fn is_rolled_out(&self) -> bool;
+
     fn template_text(&self) -> &str {
         self.raw_template().map_or("", RawValue::get)
     }
 }
 
 macro_rules! impl_rolled_workload {
-    ($($view:ty = $name:literal),*) => {$(
+    ($($view:ty = ($name:literal, $updated:ident / $all:ident)),*) => {$(
         impl RolledWorkload for $view {
             const CONTROLLER_NAME: &'static str = $name;
 
@@ -69,14 +72,22 @@ macro_rules! impl_rolled_workload {
             fn observed_generation(&self) -> i64 {
                 self.status.observed_generation
             }
+
+            fn is_rolled_out(&self) -> bool {
+                self.status.observed_generation >= self.metadata.generation
+                    && self.status.$updated >= self.status.$all
+            }
         }
     )*};
 }
 
 impl_rolled_workload!(
-    Deployment = "deployment-reload",
-    StatefulSet = "statefulset-reload",
-    DaemonSet = "daemonset-reload"
+    Deployment = ("deployment-reload", updated_replicas / replicas),
+    StatefulSet = ("statefulset-reload", updated_replicas / replicas),
+    DaemonSet = (
+        "daemonset-reload",
+        updated_number_scheduled / current_number_scheduled
+    )
 );
 
 /// What the controllers of the three kinds share.
@@ -172,8 +183,9 @@ fn on_workload_event<W: RolledWorkload>(
     let m = event.object().metadata();
     if let InformerEvent::Updated { old, new } = event {
         let before = old.metadata();
-        let is_status_change =
-            before.generation == m.generation && before.annotations == m.annotations;
+        let is_status_change = before.generation == m.generation
+            && before.annotations == m.annotations
+            && old.is_rolled_out() == new.is_rolled_out();
         if is_status_change || !is_involved(old) && !is_involved(new) {
             return;
         }
@@ -367,6 +379,8 @@ impl<W: RolledWorkload> ReloadController<W> {
                 key_id: &key.id(&metadata.uid),
                 reloaded_at: rules.template_annotation(RELOADED_AT_ANNOTATION),
                 template_revision: template_revision.unwrap_or(0),
+                template: workload.template_text(),
+                is_rolled_out: workload.is_rolled_out(),
                 sources: &sources,
                 is_awaited: &is_awaited,
                 pause,

@@ -319,9 +319,10 @@ async fn explain_object(
         return Some((reader.index, finding));
     }
     let oldest_listed = changes.last().filter(|_| next.is_some()).map(|c| c.time);
+    let newest_erased = changes.iter().find(|c| c.is_erased).map(|c| c.time);
     let known_since = complete_since
         .unwrap_or(Timestamp::MAX)
-        .max(oldest_listed.unwrap_or_default());
+        .max(oldest_listed.max(newest_erased).unwrap_or_default());
     let (reader, written) = readers.iter().find_map(|reader| {
         let written = last_write(reader, present?);
         (reader.started_at <= written && written <= known_since).then_some((reader, written))

@@ -229,6 +229,10 @@ async fn a_pod_is_stale_only_while_a_key_that_it_reads_at_its_start_differs() {
             json!({"password": "b2xk", "user": "Yg=="}),
         );
         shop.expect("deploy/web", NoFault, &[]).await;
+        let mut erased = shop.change(1, "Secret/db", "", [Value::Null, Value::Null]);
+        (erased.fields, erased.is_erased) = (Vec::new(), true);
+        shop.api.record(erased);
+        shop.expect("deploy/web", Unknown, &["may be stale"]).await;
         *shop.lacks_history.lock().unwrap() = true;
         shop.expect("deploy/web", Unknown, &["may be stale"]).await;
     }

@@ -59,6 +59,10 @@ pub(super) struct ObservedWorkload<'a> {
     pub(super) reloaded_at: Option<&'a str>,
     /// The revision at which the template last changed; 0 if it is unknown.
     pub(super) template_revision: u64,
+    /// The template as JSON.
+    pub(super) template: &'a str,
+    /// Whether all pods have that template.
+    pub(super) is_rolled_out: bool,
     /// The existing sources whose changes count.
     pub(super) sources: &'a BTreeMap<Source, ObservedSource>,
     /// Whether the workload names a source that does not exist. It may return with other data.
@@ -74,12 +78,23 @@ struct PendingChanges {
     last: Timestamp,
 }
 
+/// The last template that all pods have had. If a rollout is taken back, its pods stay.
+#[derive(Clone, Debug)]
+struct SettledTemplate {
+    template: String,
+    /// The fingerprints of the data of these pods.
+    sources: BTreeMap<String, String>,
+    /// Whether a rollout has replaced it. An operator that takes each one back gets one more.
+    was_rolled: bool,
+}
+
 /// What a leader remembers between plans. Without it, a rollout is at most a few seconds later.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReloadMemory {
     /// Takes precedence, because `kubectl rollout undo` and other tools replace annotations.
     record: Option<ReloadRecord>,
     pending: Option<PendingChanges>,
+    settled: Option<SettledTemplate>,
     removals: u32,
     last_removal: Timestamp,
 }
@@ -120,7 +135,18 @@ pub(super) fn plan(
     let mut record = before.record.clone().or(stored.clone()).unwrap_or_default();
     observed.key_id.clone_into(&mut record.key_id);
     record.reloaded_at = (record.reloaded_at).max(observed.reloaded_at.map(str::to_owned));
-    let changed = update_sources(&mut record, observed);
+    let returned = (before.settled.as_ref()).filter(|s| s.template == observed.template);
+    record
+        .sources
+        .extend(returned.map_or_default(|s| s.sources.clone()));
+    let template_revision = returned.map_or(observed.template_revision, |_| 0);
+    let changed = update_sources(&mut record, observed, template_revision);
+    let was_rolled = returned.is_some_and(|settled| settled.was_rolled);
+    let settled = (observed.is_rolled_out || returned.is_some()).then(|| SettledTemplate {
+        template: observed.template.to_owned(),
+        sources: record.sources.clone(),
+        was_rolled,
+    });
     let pending = (!changed.is_empty()).then(|| match &before.pending {
         Some(pending) if pending.fingerprints == changed => pending.clone(),
         pending => PendingChanges {
@@ -143,10 +169,15 @@ pub(super) fn plan(
             });
     let mut memory = ReloadMemory {
         pending,
+        settled: settled.or(before.settled.clone()),
         ..before.clone()
     };
     let is_due = requeue_after.is_some_and(|delay| delay.is_zero());
     let command = if let Some(due) = memory.pending.take_if(|_| is_due) {
+        memory.settled.take_if(|_| was_rolled);
+        if let Some(settled) = &mut memory.settled {
+            settled.was_rolled |= settled.template == observed.template;
+        }
         let names = due.fingerprints.keys().cloned().collect();
         record.sources.extend(due.fingerprints);
         record.reloaded_at = Some(time_text(now));
@@ -174,6 +205,7 @@ pub(super) fn plan(
 fn update_sources(
     record: &mut ReloadRecord,
     observed: &ObservedWorkload<'_>,
+    template_revision: u64,
 ) -> BTreeMap<String, String> {
     record.sources.retain(|name, _| {
         Source::parse(name)
@@ -185,7 +217,7 @@ fn update_sources(
         let recorded = record.sources.get(&name);
         // The pods of a template that is newer than the data start with that data anyway.
         let needs_rollout = recorded.is_some_and(|recorded| *recorded != current.fingerprint)
-            && current.revision > observed.template_revision;
+            && current.revision > template_revision;
         let target = match needs_rollout {
             true => &mut changed,
             false => &mut record.sources,

@@ -130,6 +130,7 @@ async fn leave(args: &LeaveCommand, config: &KontikiConfig) -> Result<()> {
         );
     }
     down::clean_up_stopped_node(config, Teardown::Reset(deleted), lock).await?;
+    crate::output::print(&format!("node {} has left the cluster", config.node.name))?;
     kept_data::print_leftovers(config)
 }
 

@@ -6,6 +6,8 @@ struct Scene {
     key_id: &'static str,
     reloaded_at: Option<String>,
     template_revision: u64,
+    template: String,
+    is_rolled_out: bool,
     revision: u64,
     sources: BTreeMap<Source, ObservedSource>,
     is_awaited: bool,
@@ -21,6 +23,8 @@ impl Scene {
             key_id: "key",
             reloaded_at: None,
             template_revision: 0,
+            template: "first".into(),
+            is_rolled_out: true,
             revision: 0,
             sources: BTreeMap::new(),
             is_awaited: true,
@@ -48,6 +52,7 @@ impl Scene {
     fn change_template(&mut self) {
         self.revision += 1;
         self.template_revision = self.revision;
+        self.template = self.revision.to_string();
     }
 
     fn change_leader(&mut self) {
@@ -63,6 +68,8 @@ impl Scene {
             key_id: self.key_id,
             reloaded_at: self.reloaded_at.as_deref(),
             template_revision: self.template_revision,
+            template: &self.template,
+            is_rolled_out: self.is_rolled_out,
             sources: &self.sources,
             is_awaited: &|_| self.is_awaited,
             pause: self.pause,
@@ -103,6 +110,33 @@ fn a_write_without_new_data_and_a_change_that_is_taken_back_roll_nothing() {
     assert_eq!(scene.step(1), "");
     scene.write("ConfigMap/a", "1");
     scene.assert_idle();
+}
+
+#[test]
+fn pods_that_outlast_a_rollout_which_is_taken_back_are_rolled() {
+    for (has_finished, wanted) in [(false, "Secret/b"), (true, "")] {
+        let mut scene = Scene::new();
+        scene.write("Secret/b", "2");
+        scene.change_template();
+        scene.is_rolled_out = has_finished;
+        assert_eq!(scene.step(1), "record");
+        scene.change_template();
+        scene.template = "first".into();
+        scene.step(2);
+        assert_eq!(scene.step(5), wanted);
+        scene.assert_idle();
+    }
+}
+
+#[test]
+fn an_operator_that_takes_each_rollout_back_causes_no_loop() {
+    let mut scene = Scene::new();
+    scene.write("Secret/b", "2");
+    let rolls = (0..20).filter(|step| {
+        scene.template = "first".into();
+        scene.step(step * 10) == "Secret/b"
+    });
+    assert_eq!(rolls.count(), 2);
 }
 
 #[test]

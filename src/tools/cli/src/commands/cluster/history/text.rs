@@ -121,7 +121,7 @@ pub(super) fn page(page: &HistoryPage, since: Option<Timestamp>) -> String {
         text += &fields(&change.fields, &change.kind);
     }
     if page.changes.is_empty() {
-        text += "No changes that you may read.\n";
+        text += "No matching changes that you may read.\n";
     }
     let note = match (page.next, page.complete_since) {
         (Some(_), _) => "There are older changes; raise --limit to see them.".to_owned(),

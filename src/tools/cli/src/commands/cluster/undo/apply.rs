@@ -53,8 +53,8 @@ async fn delete(client: &Client, step: &Step, uid: &str) -> Result<()> {
     Ok(if_exists(client.api().call(request).await).map(drop)?)
 }
 
-/// A Service or its patch with the former address and node ports, and then with fewer of them, each with
-/// what it lacks. `service` has no address.
+/// A Service or its patch with the former address and node ports, and then with fewer of them, each
+/// with what it lacks. `service` has no address.
 fn service_variants(service: &Value, former: &Value) -> Vec<(Value, Option<&'static str>)> {
     let with_address = |mut service: Value| {
         let (former, mut new) = (

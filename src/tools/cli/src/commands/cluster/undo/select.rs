@@ -294,7 +294,7 @@ pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selec
     let is_whole_namespace = is_namespace && to.is_some();
     ensure!(
         !own.is_empty() || is_whole_namespace,
-        "the history has no change of {kind}/{name} since {:.0}; if it is in another namespace than {namespace}, add -n",
+        "the history has no change of {kind}/{name} since {:.0}. For an object in another namespace than {namespace}, add -n",
         page.complete_since.unwrap_or_default()
     );
     let arguments = match own.first() {
