@@ -62,6 +62,8 @@ counters! {
         /// The wait for a CPU, which includes throttling. With cgroup v1, it is the sum over the
         /// threads that still exist.
         cpu_wait_us,
+        /// The CPU time of the threads whose wait is not in that sum.
+        unwatched_cpu_us,
         /// The wait for memory; only with cgroup v2.
         memory_wait_us,
         /// The wait for disks; only with cgroup v2.

@@ -7,15 +7,17 @@ use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_json::Value;
 use kontiki_model::apps_v1::Deployment;
-use kontiki_reconcile::history::{Change, ChangeVerb, FieldChange, HistoryQuery};
+use kontiki_reconcile::history::{Change, ChangeVerb, FieldChange, HistoryQuery, UNDO_CLIENT};
 
-use crate::inquiry::{Finding, Inquiry, Outcome, Trouble};
+use crate::inquiry::{ChainLink, Finding, Inquiry, Outcome, Trouble};
 use crate::objects::{Object, created_at};
 use crate::suspects::{self, LEAD_TIME, RECENT_TIME, Subject, Suspect};
 use crate::{owners, text};
 
 /// So many changes of an object, and recent ones of a namespace, are searched.
 const CHANGES_MAX: usize = 200;
+/// For so long a change that may have slowed requests down keeps the answer from being "No fault".
+const DOUBT_TIME: SignedDuration = SignedDuration::from_mins(15);
 const LISTED_MAX: usize = 4;
 const FIELDS_NAMED_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 80;
@@ -53,12 +55,20 @@ pub(crate) struct Culprit {
     pub(crate) later_changes: usize,
 }
 
+fn removed_from_selector(field: &FieldChange) -> Option<&str> {
+    field
+        .path
+        .strip_prefix("spec.selector.")
+        .filter(|_| field.after.is_none())
+}
+
 fn field_name(field: &FieldChange) -> String {
     let path = &*field.path;
     let named = FIELD_NAMES.iter().find(|(end, _)| path.ends_with(end));
     match (named, path.split_once('.')) {
         (_, Some(("data" | "binaryData", key))) => format!("the key {key}"),
         (Some((_, name)), _) => (*name).to_owned(),
+        _ if let Some(label) = removed_from_selector(field) => format!("{label} from the selector"),
         _ if path.starts_with("spec.selector") => "the selector".to_owned(),
         _ => path
             .rsplit("template.spec.")
@@ -319,6 +329,59 @@ fn offer_undo(finding: &mut Finding, culprit: &Culprit) {
     };
 }
 
+/// Whether a change is likely to slow requests down although no container waits for anything:
+/// they queue at half of the replicas, or reach further pods.
+fn shifts_requests(change: &Change) -> bool {
+    change.fields.iter().any(|field| {
+        let [before, after] = [&field.before, &field.after].map(|v| v.as_ref()?.as_i64());
+        let is_halved = before
+            .zip(after)
+            .is_some_and(|(before, after)| (1..=before / 2).contains(&after));
+        field.path == "spec.replicas" && is_halved
+            || change.kind == "Service" && removed_from_selector(field).is_some()
+    })
+}
+
+/// Only the gateway measures latency, so elsewhere such a change leaves a doubt.
+async fn doubt_latency(inquiry: &Inquiry) -> Outcome {
+    let is_unmeasured =
+        |link: &&ChainLink| matches!(&*link.kind, "Service" | "Deployment" | "StatefulSet");
+    let Some(subject) = inquiry.chain.first().filter(is_unmeasured) else {
+        return Ok(());
+    };
+    let query = HistoryQuery {
+        namespace: subject.namespace.clone(),
+        since: Some(Timestamp::now() - DOUBT_TIME),
+        limit: Some(CHANGES_MAX),
+        ..HistoryQuery::default()
+    };
+    let changes = inquiry.history(query).await.unwrap_or_default().changes;
+    let culprit = changes.iter().enumerate().find_map(|(at, change)| {
+        let is_same = |c: &&Change| c.kind == change.kind && c.name == change.name;
+        let later = || changes[..at].iter().filter(is_same);
+        let is_own = |f: &FieldChange| change.fields.iter().any(|own| own.path == f.path);
+        let is_overwritten = later().flat_map(|c| &c.fields).any(is_own);
+        let counts = change.client != UNDO_CLIENT && inquiry.is_related(&change.kind, &change.name);
+        (counts && shifts_requests(change) && !is_overwritten).then(|| Culprit {
+            change: change.clone(),
+            later_changes: later().count(),
+        })
+    });
+    let Some(culprit) = culprit else {
+        return Ok(());
+    };
+    let mut finding = Finding::unknown(format!(
+        "no container waits for anything, but at {}, {}. That may slow requests down, and only those through the gateway are measured",
+        text::time(culprit.change.time),
+        culprit.describe()
+    ));
+    finding.evidence.revision = Some(culprit.change.revision);
+    Err(finding.with_remedy(format!(
+        "If they have been slow since, undo it with {}.",
+        culprit.undo()
+    )))
+}
+
 /// Names the change behind the finding, and lists other recent ones.
 pub(crate) async fn attribute(inquiry: &mut Inquiry, mut outcome: Outcome) -> Outcome {
     inquiry.extend_deadline();
@@ -342,8 +405,10 @@ pub(crate) async fn attribute(inquiry: &mut Inquiry, mut outcome: Outcome) -> Ou
                 }
             }
         }
-        named.extend(finding.evidence.revision);
+    } else {
+        outcome = doubt_latency(inquiry).await;
     }
+    named.extend(outcome.as_ref().err().and_then(|f| f.evidence.revision));
     let is_unexplained = outcome.as_ref().is_err_and(|finding| {
         finding.evidence.trouble == Trouble::Broken && finding.evidence.revision.is_none()
     });

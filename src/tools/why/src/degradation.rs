@@ -248,7 +248,7 @@ async fn judge_workloads(inquiry: &mut Inquiry, pods: &[RunningPod]) -> Vec<Cand
 }
 
 /// Adds the pods of the Services that these pods name to the inquiry. Returns the faults of those
-/// without a ready pod.
+/// without a ready pod, or behind a NetworkPolicy.
 async fn enter_dependencies(
     inquiry: &mut Inquiry,
     pods: &[RunningPod],
@@ -281,7 +281,7 @@ async fn enter_dependencies(
                 continue;
             };
             let subject = std::mem::replace(&mut inquiry.chain, chain.clone());
-            if backends.iter().any(Pod::is_ready) {
+            if let Some(ready) = backends.iter().find(|backend| backend.is_ready()) {
                 if inquiry
                     .enter(
                         "Service",
@@ -293,6 +293,10 @@ async fn enter_dependencies(
                     backends
                         .iter()
                         .for_each(|backend| inquiry.add_running_pod(backend));
+                    let chain = inquiry.chain.clone();
+                    let blocked =
+                        service::find_blocking_policy(inquiry, &service, ready, pod).await;
+                    found.extend(blocked.map(|f| Candidate::new(chain, f, Rank::Dependency)));
                 }
             } else if let Err(finding) =
                 service::explain(inquiry, &service, None, ConnectionSource::Any).await

@@ -350,6 +350,24 @@ async fn check_connection(
     }
 }
 
+/// The finding if NetworkPolicies close all ports of a Service's pod to a client.
+pub(crate) async fn find_blocking_policy(
+    inquiry: &mut Inquiry,
+    service: &ServiceView,
+    pod: &Pod,
+    client: &Pod,
+) -> Option<Finding> {
+    let (namespace, name) = (&client.metadata.namespace, &client.metadata.name);
+    let client: PodView = inquiry.get(known::pods(), namespace, name).await.ok()??;
+    let mut finding = None;
+    for port in service.spec.ports.iter().take(CONNECTIONS_MAX) {
+        let port = (port.protocol.as_str(), target_port(pod, port)?);
+        let checked = check_policies(inquiry, pod, port, ConnectionSource::Pod(&client)).await;
+        finding = Some(checked.err().filter(Finding::is_cause)?);
+    }
+    finding
+}
+
 async fn check_policies(
     inquiry: &mut Inquiry,
     pod: &Pod,

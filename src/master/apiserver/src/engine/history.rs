@@ -127,7 +127,7 @@ impl Engine {
             match is_derived(group, plural, object) {
                 true if is_controller => return None,
                 true => {}
-                false => cause = Box::pin(self.find_cause(target, object)).await,
+                false => cause = Box::pin(self.find_cause(target, object, is_cluster)).await,
             }
             let holds_data = matches!(plural, "persistentvolumes" | "persistentvolumeclaims");
             if is_cluster && cause.is_none() && !holds_data {
@@ -170,11 +170,19 @@ impl Engine {
 
     /// The revision of the first deletion of those that lead to the deletion of an object, and the
     /// entry of the last.
-    async fn find_cause(&self, target: TargetObject<'_>, object: &Value) -> Option<(u64, Entry)> {
+    async fn find_cause(
+        &self,
+        target: TargetObject<'_>,
+        object: &Value,
+        is_cluster: bool,
+    ) -> Option<(u64, Entry)> {
         let resource = target.kind.storage_resource;
         let is_ending = |object: &Value| metadata(object).is_deleting();
         let namespace = self.namespace(target.namespace).filter(|n| is_ending(n));
-        let definition = target.kind.custom_resource().and_then(|_| {
+        // Decoding a definition is slow. The served kind may lag behind the cluster's finalizer.
+        let custom = target.kind.custom_resource();
+        let custom = custom.filter(|custom| is_cluster || custom.definition().is_terminating);
+        let definition = custom.and_then(|_| {
             let definitions = ("apiextensions.k8s.io", "customresourcedefinitions");
             let kind = self.kinds.built_in_kind(definitions.0, definitions.1);
             let name = format!("{}.{}", resource.plural, resource.group);

@@ -239,6 +239,51 @@ async fn a_pod_is_stale_only_while_a_key_that_it_reads_at_its_start_differs() {
 }
 
 #[tokio::test]
+async fn fewer_replicas_and_a_wider_selector_leave_a_doubt_until_they_are_set_again() {
+    for (object, path, values, text) in [
+        (
+            "Deployment/web",
+            "spec.replicas",
+            [json!(4), json!(1)],
+            "lowered the replicas",
+        ),
+        (
+            "Service/web",
+            "spec.selector.track",
+            [json!("a"), Value::Null],
+            "removed track from the selector",
+        ),
+    ] {
+        let shop = Shop::new(json!({}));
+        shop.api
+            .record(shop.change(2, object, path, values.clone()));
+        shop.expect("svc/web", Unknown, &[text, "kontiki undo"])
+            .await;
+        let [before, after] = values;
+        shop.api
+            .record(shop.change(1, object, path, [after, before]));
+        shop.expect("svc/web", NoFault, &[]).await;
+    }
+}
+
+#[tokio::test]
+async fn a_policy_that_closes_a_dependency_is_named() {
+    let shop = Shop::new(json!({"env": [{"name": "CACHE_HOST", "value": "cache"}]}));
+    shop.add_workload("cache", json!({}));
+    shop.expect("deploy/web", NoFault, &[]).await;
+    let spec =
+        json!({"podSelector": {"matchLabels": {"app": "cache"}}, "policyTypes": ["Ingress"]});
+    let policies = resource("networking.k8s.io", "networkpolicies");
+    shop.put(policies, "closed", json!({"spec": spec}));
+    shop.expect(
+        "deploy/web",
+        Unknown,
+        &["the Service cache", "default/closed"],
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn a_secret_that_was_deleted_under_running_pods_is_a_cause() {
     let shop = Shop::new(json!({"envFrom": [{"secretRef": {"name": "db"}}]}));
     let mut deletion = shop.change(1, "Secret/db", "", [Value::Null, Value::Null]);

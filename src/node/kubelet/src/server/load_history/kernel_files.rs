@@ -131,21 +131,31 @@ impl KernelFiles {
         usage: &CgroupUsage,
     ) -> ContainerCounters {
         let Pressure { cpu, memory, io } = usage.pressure;
-        let run_queue_wait_us = || {
-            let nanos = |text: String| text.split(' ').nth(1)?.parse::<u64>().ok();
-            let threads = self.of_threads(cgroup, "schedstat");
-            threads.filter_map(nanos).sum::<u64>() / 1000
+        let cpu_us = usage.cpu_nanos / 1000;
+        let of_living_threads = || {
+            let (mut run_nanos, mut wait_nanos) = (0, 0);
+            for text in self.of_threads(cgroup, "schedstat") {
+                let mut numbers = text
+                    .split(' ')
+                    .map(|n| n.parse::<u64>().unwrap_or_default());
+                run_nanos += numbers.next().unwrap_or_default();
+                wait_nanos += numbers.next().unwrap_or_default();
+            }
+            (wait_nanos / 1000, cpu_us.saturating_sub(run_nanos / 1000))
         };
+        let (cpu_wait_us, unwatched_cpu_us) =
+            cpu.map_or_else(of_living_threads, |p| (p.some.total_us, 0));
         let stat = self.of_cgroup(cgroup, ("memory", "memory.stat"), "memory.stat");
         let refaults = ["workingset_refault_file ", "workingset_refault_anon "];
         let refaults: u64 = refaults.iter().map(|name| proc_field(&stat, name)).sum();
         let devices = || usage.io.values();
         ContainerCounters {
-            cpu_us: usage.cpu_nanos / 1000,
+            cpu_us,
             periods: usage.cpu_periods,
             throttled_periods: usage.cpu_throttled_periods,
             throttled_us: usage.cpu_throttled_nanos / 1000,
-            cpu_wait_us: cpu.map_or_else(run_queue_wait_us, |p| p.some.total_us),
+            cpu_wait_us,
+            unwatched_cpu_us,
             memory_wait_us: memory.map_or(0, |p| p.some.total_us),
             io_wait_us: io.map_or(0, |p| p.some.total_us),
             // Older kernels count no refaults in cgroup v1.

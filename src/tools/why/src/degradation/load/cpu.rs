@@ -1,7 +1,7 @@
 //! A CPU limit that throttles a container, and a node whose CPUs are taken.
 
 use jiff::SignedDuration;
-use kontiki_kubelet::load::ContainerCounters;
+use kontiki_kubelet::load::{ContainerCounters, Counters};
 
 use super::{
     Episode, Judgement, LIMIT_RECENT_MS, Measured, SHORTAGE_RECENT_MS, Shortage, Sign, WORK_US_MIN,
@@ -24,6 +24,8 @@ const WAIT_US_MIN: u64 = 2_000_000;
 /// A node that is so busy has no CPU left.
 pub(super) const BUSY_PERCENT_MIN: u64 = 85;
 const STEAL_PERCENT_MIN: u64 = 20;
+const UNMEASURED_RECENT_MS: u64 = 30_000;
+const SHARE_REMEDY: &str = "Raise its CPU request, which sets its share. Or limit or move what takes the CPUs, or add a node.";
 /// Fewer replicas show in the others within this time.
 const SCALING_TIME: SignedDuration = SignedDuration::from_mins(1);
 
@@ -168,8 +170,34 @@ fn contention_sign(c: &ContainerCounters, duration_ms: u64) -> Sign {
     )
 }
 
+/// With cgroup v1, the waits of short-lived processes are lost.
+fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
+    let recent = measured
+        .intervals
+        .iter()
+        .filter(|i| i.age_ms < UNMEASURED_RECENT_MS);
+    let c = recent.fold(ContainerCounters::default(), |sum, i| sum.plus(&i.counters));
+    let (node, _) = present(&measured.pod_load.node);
+    let busy = percent(node.busy_us, node.capacity_us);
+    if busy < BUSY_PERCENT_MIN || c.unwatched_cpu_us < WORK_US_MIN.max(c.cpu_us / 2) {
+        return None;
+    }
+    let finding = Finding::unknown(format!(
+        "{} probably waits for a CPU: the CPUs of its node {} are {busy} % busy. The waits of its short-lived processes cannot be measured with cgroup v1",
+        measured.subject(),
+        measured.pod.node_name()
+    ));
+    Some(Judgement::Finding(
+        finding.with_remedy(SHARE_REMEDY),
+        100,
+        Some(Shortage::Cpu),
+    ))
+}
+
 pub(super) fn contention(measured: &Measured<'_>) -> Option<Judgement> {
-    let episode = episode(&measured.intervals, SHORTAGE_RECENT_MS, contention_sign)?;
+    let Some(episode) = episode(&measured.intervals, SHORTAGE_RECENT_MS, contention_sign) else {
+        return unmeasured_contention(measured);
+    };
     let c = &episode.counters;
     let (node, node_ms) = present(&measured.pod_load.node);
     let busy = percent(node.busy_us, node.capacity_us);
@@ -210,7 +238,7 @@ pub(super) fn contention(measured: &Measured<'_>) -> Option<Judgement> {
     } else {
         Finding::cause(
             format!("{waited}: the CPUs of its node {node_name} are {busy} % busy"),
-            "Raise its CPU request, which sets its share. Or limit or move what takes the CPUs, or add a node.",
+            SHARE_REMEDY,
         )
     };
     let request = Suspect::container(

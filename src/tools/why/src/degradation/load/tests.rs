@@ -167,6 +167,12 @@ fn a_busy_node_counts_only_for_a_container_that_waits() {
     );
     expect(&load(&[waiting(0, 0), waiting(3000, 20_000)], 10), "", "");
     expect(&load(&[waiting(55_000, 60_000)], 100), "Unknown", "itself");
+    let unwatched = ContainerCounters {
+        unwatched_cpu_us: 3_000_000,
+        ..waiting(3000, 10)
+    };
+    expect(&load(&[unwatched], 100), "Unknown", "short-lived");
+    expect(&load(&[unwatched], 40), "", "");
     let mut stolen = load(&[waiting(3000, 20_000)], 100);
     stolen.node[0].counters.steal_us = 30_000_000;
     expect(&stolen, "Cause", "hypervisor gives 50 %");
