@@ -268,6 +268,8 @@ impl Engine {
         }
         txn.ops
             .extend(creation_marker_ops(target, new, expected_revision));
+        // The history must not use up the budget of the request.
+        kontiki_cost::renew();
         let recorded = self.history_op(target, value.as_ref(), expected_revision, call);
         txn.ops.extend(recorded.await);
         let operation = match (&value, expected_revision) {
