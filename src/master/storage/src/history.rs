@@ -47,7 +47,7 @@ pub struct History {
     clock: Arc<dyn Clock>,
     retention: watch::Receiver<Duration>,
     index: Arc<Index>,
-    /// The user who writes faster than the leader removes entries, and so gets only gaps.
+    /// The user whose writes outpace the removal of entries. They are recorded only as gaps.
     paused_user: Mutex<Option<Arc<str>>>,
 }
 
@@ -198,7 +198,7 @@ impl History {
         Ok(stored.and_then(|stored| Entry::decode(&stored.value)))
     }
 
-    /// Removes the objects from an entry. Who changed what, and when, stays.
+    /// Removes the objects from an entry. Its header stays.
     ///
     /// # Errors
     /// The store is unavailable.

@@ -131,7 +131,7 @@ fn action(change: &Change) -> String {
 }
 
 impl Culprit {
-    /// Who has done what.
+    /// The user and the action.
     pub(crate) fn describe(&self) -> String {
         format!("{} {}", self.change.user, action(&self.change))
     }

@@ -103,7 +103,7 @@ impl Engine {
             Some(_) if ends && !was_ending => ChangeVerb::Delete,
             Some(_) => ChangeVerb::Update,
         };
-        // Controllers finalize objects. A person who does so is recorded.
+        // The removal of a finalizer is recorded unless a controller makes it.
         if was_ending && (is_controller || call.options.verb.is_none()) {
             return None;
         }

@@ -1,4 +1,4 @@
-// Who has changed what, as `kontiki history` shows it: a timeline, and the changes of one object.
+// The changes that `kontiki history` lists: a timeline, and those of one object.
 
 import { useState } from "preact/hooks";
 import { withQuery } from "./api";

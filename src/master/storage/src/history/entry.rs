@@ -65,7 +65,7 @@ impl EntryId {
     }
 }
 
-/// Who changed which object. The fields are those of [`kontiki_reconcile::history::Change`].
+/// The user and the object of a change, as in [`kontiki_reconcile::history::Change`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "`Change` explains them")]
@@ -152,7 +152,7 @@ impl Entry {
         Header::parse(&self.0).expect("it was parsed before")
     }
 
-    /// Who changed which object.
+    /// The user and the object of the change.
     pub fn header(&self) -> Header<'_> {
         self.parts().0
     }

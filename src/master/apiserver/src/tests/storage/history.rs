@@ -1,4 +1,4 @@
-//! Tests of what the history records, and of who reads it.
+//! Tests of what the history records, and of the permissions to read it.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! `kontiki history`: prints who has changed what, and erases leaked values.
+//! `kontiki history`: prints the changes of objects, and erases leaked values.
 
 pub(super) mod text;
 
@@ -21,7 +21,7 @@ pub(super) const NO_HISTORY: &str = "this cluster keeps no history: its store.hi
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// Shows who has changed what, and when
+/// Lists the changes of objects, with their users and times
 #[derive(Debug, clap::Parser)]
 pub(crate) struct HistoryCommand {
     /// An object or a kind, as in deploy/web or secrets [default: all]
@@ -42,7 +42,7 @@ pub(crate) struct HistoryCommand {
     /// Prints the values of Secrets and Addons
     #[arg(long)]
     show_secrets: bool,
-    /// Erases the former values of the object. Who has changed it, and when, stays
+    /// Erases the former values of the object. The users and times of its changes stay
     #[arg(long, requires = "object", conflicts_with_all = ["since", "user", "limit", "show_secrets"])]
     erase: bool,
     #[command(flatten)]
@@ -54,7 +54,7 @@ pub(crate) struct HistoryCommand {
 impl Command for HistoryCommand {
     const EXAMPLES: &str = "
         kontiki history -n shop --since 2h  # What has changed in a namespace
-        kontiki history configmap/settings -n shop  # Who has changed an object
+        kontiki history configmap/settings -n shop  # The changes of one object
         kontiki history secret/payment -n shop --erase  # After replacing a value that has leaked";
 
     fn run(self, _: &Program) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::output;
 use crate::program::{Command, Program, block_on};
 use crate::report::{ProblemFound, clean_text, printable};
 
-/// Finds why an object is broken, slow or stale, who has changed it, and the remedy
+/// Finds why an object is broken, slow or stale, the change that caused it, and the remedy
 #[derive(Debug, clap::Parser)]
 pub(crate) struct WhyCommand {
     /// An object of any kind, as in deploy/web, svc/web or namespace/shop

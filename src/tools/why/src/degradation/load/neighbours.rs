@@ -1,4 +1,4 @@
-//! Who takes what the pods of a node compete for, and whether a node is overloaded.
+//! Finds the pods that use most of a scarce resource, and whether a node is overloaded.
 
 use kontiki_kubelet::load::{ContainerCounters, NodeLoad, PodRates};
 

@@ -39,7 +39,7 @@ pub(crate) fn object_arguments(change: &Change) -> String {
     }
 }
 
-/// Who did what, as in `anna (kubectl) deleted namespace/shop`.
+/// The user, the verb and the object, as in `anna (kubectl) deleted namespace/shop`.
 pub(crate) fn summary(change: &Change) -> String {
     let verb = match change.verb {
         ChangeVerb::Create => "created",

@@ -249,7 +249,7 @@ pub(super) async fn apply(rest: &RestClient, client: &Client, plan: &Plan) -> Re
                         )?;
                     }
                 }
-                // A claim that someone else has created again is not the former one.
+                // A claim that another client has created again is not the former one.
                 if step.present.is_some() && !step.is_unfinished {
                     continue;
                 }

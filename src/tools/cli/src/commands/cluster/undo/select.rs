@@ -47,7 +47,7 @@ pub(super) enum Role {
     Candidate,
     /// It was deleted with one of these.
     Follower,
-    /// As a follower, and someone has created it again since.
+    /// As a follower, and another client has created it again since.
     Recreated,
 }
 
