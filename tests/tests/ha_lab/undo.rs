@@ -185,6 +185,30 @@ fn state(admin: &Administrator<'_>) -> Result<BTreeMap<String, Value>> {
     Ok(list(&all, &["items"]).iter().map(written).collect())
 }
 
+#[test]
+fn an_adopted_object_stays_when_its_later_owner_is_undone() -> Result<()> {
+    let lab = TestLab::start_with_masters(1, &[])?;
+    let admin = Administrator::new(&lab)?;
+    admin.kubectl("create namespace shop")?;
+    admin.kubectl("-n shop create configmap adopted --from-literal=a=1")?;
+    let (time, wanted) = (Timestamp::now(), state(&admin)?);
+    // It has another UID than at that time.
+    admin.kubectl("-n shop delete configmap adopted")?;
+    admin.kontiki("undo configmap/adopted -n shop --yes")?;
+    admin.kubectl("-n shop create configmap owner")?;
+    let owner = get(&admin, "-n shop configmap/owner")?;
+    let owner =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": uid(&owner)});
+    let patch = json!({"metadata": {"ownerReferences": [owner]}});
+    admin.kubectl(&format!(
+        "-n shop patch configmap/adopted --type=merge -p {patch}"
+    ))?;
+    let command = format!("undo namespace/shop --to {time} --yes");
+    admin.kontiki(&command)?;
+    ensure!(state(&admin)? == wanted);
+    check_nothing_to_do(&admin, &command)
+}
+
 /// Creates, changes or deletes one of a few objects.
 fn edit(admin: &Administrator<'_>, random: &mut StdRng) -> Result<()> {
     let kind = *["configmap", "secret", "service", "deployment"]

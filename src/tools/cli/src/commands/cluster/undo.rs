@@ -20,7 +20,7 @@ use kontiki_client::RestClient;
 use kontiki_json::Value;
 use kontiki_model::{core_v1, metadata};
 use kontiki_reconcile::history::{ChangeVerb, HistoryQuery, UNDO_CLIENT};
-use kontiki_reconcile::{CallError, Client};
+use kontiki_reconcile::{CallError, Client, ListParams};
 use tokio::time::Instant;
 
 use super::claims::{self, ClaimPlan, DataSource, NoData, Observed};
@@ -162,6 +162,31 @@ fn is_forbidden(error: &anyhow::Error) -> bool {
     refusal.is_some_and(|refusal| refusal.reason() == Reason::Forbidden)
 }
 
+/// An address cannot be changed, so a Service gets its former one back by a replacement.
+async fn plan_former_address(client: &Client, step: &mut Step) {
+    let (Some(address), Some(present), Some(wanted)) =
+        (step.lost_address(), &step.present, &step.wanted)
+    else {
+        return;
+    };
+    let holders = ListParams {
+        field_selector: format!("spec.clusterIP={address}"),
+        ..ListParams::default()
+    };
+    let holders = client.list::<Value>(step.resource, holders).await;
+    let object = text::object_arguments(&step.change);
+    if holders.is_ok_and(|all| all.is_empty()) && metadata(present).finalizers().is_empty() {
+        step.action = plan::creation(wanted);
+        step.notes.push(format!(
+            "{object} is deleted first, to get its address {address} back"
+        ));
+    } else {
+        step.notes.push(format!(
+            "{object} does not get its former address {address}"
+        ));
+    }
+}
+
 async fn make_plan(
     args: &UndoCommand,
     request: &Request,
@@ -175,7 +200,10 @@ async fn make_plan(
         present.with_context(|| format!("cannot read {}", text::object_arguments(newest)))
     });
     let present: Vec<Option<Value>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
-    let steps = plan::plan(&selection, &present);
+    let mut steps = plan::plan(&selection, &present);
+    for step in &mut steps {
+        plan_former_address(client, step).await;
+    }
     let is_deleting = |step: &&Step| {
         let is_deleting = step
             .present

@@ -3,6 +3,7 @@
 //! Objects come back without owners first, as those get new UIDs. So an operator also finds the
 //! passwords and claims that it had generated before it sees its own object.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -115,7 +116,9 @@ async fn write(
     send: impl AsyncFn(&Value) -> Result<(), CallError>,
 ) -> Result<()> {
     let has_address = |service: &Value| core_v1::Service::of(service).spec().cluster_ip().is_set();
-    let former = (step.wanted.as_ref()).filter(|_| !step.present.as_ref().is_some_and(has_address));
+    let is_new = matches!(step.action, Action::Create(_));
+    let former = (step.wanted.as_ref())
+        .filter(|_| is_new || !step.present.as_ref().is_some_and(has_address));
     let variants = match (step.resource.group, step.resource.kind) {
         ("", "Service") => service_variants(body, former.unwrap_or(&Value::Null)),
         _ => vec![(body.clone(), None)],
@@ -214,7 +217,32 @@ async fn finish(rest: &RestClient, client: &Client, step: &Step, wanted: &Value)
     Ok(())
 }
 
+/// Takes the objects that stay from their owners that are deleted, before the garbage collector
+/// would delete them too.
+async fn release_dependents(client: &Client, steps: &[Step]) -> Result<()> {
+    let ending = BTreeSet::from_iter(steps.iter().filter_map(|step| match &step.action {
+        Action::Delete { uid } => Some(&**uid),
+        _ => None,
+    }));
+    for step in steps.iter().filter(|step| step.wanted.is_some()) {
+        let Some(present) = &step.present else {
+            continue;
+        };
+        let all = metadata(present).owner_references();
+        let kept = all.iter().filter(|o| !ending.contains(o.uid().get()));
+        let kept = Vec::from_iter(kept.map(|owner| owner.to_json()));
+        if kept.len() < all.len() {
+            let body = json!({"metadata": {"uid": object::uid(present), "ownerReferences": kept}});
+            let released = patch(client, step, &body).await;
+            released
+                .with_context(|| format!("cannot change {}", object_arguments(&step.change)))?;
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn apply(rest: &RestClient, client: &Client, plan: &Plan) -> Result<()> {
+    release_dependents(client, &plan.steps).await?;
     let (mut problems, mut written) = (String::new(), Vec::new());
     let mut report = |step: &Step, result: Result<()>| {
         let object = object_arguments(&step.change);
@@ -228,6 +256,9 @@ pub(super) async fn apply(rest: &RestClient, client: &Client, plan: &Plan) -> Re
             Action::Nothing if !step.is_unfinished => continue,
             Action::Nothing => Ok(()),
             Action::Create(new) => {
+                if let Some(replaced) = &step.present {
+                    delete(client, step, object::uid(replaced)).await?;
+                }
                 write(step, new, async |new| {
                     create(client, step, new, deadline).await
                 })

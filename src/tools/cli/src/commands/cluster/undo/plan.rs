@@ -163,14 +163,29 @@ fn action(resource: &Resource, present: Option<&Value>, wanted: Option<&Value>) 
             Action::Keep("it exists again")
         }
         (Some(present), ..) => update(resource, present, wanted),
-        (None, ..) => {
-            let mut new = restorable(wanted);
-            // A controller may take a missing finalizer for a finished cleanup.
-            metadata_mut(&mut new)
-                .finalizers()
-                .copy_from(metadata(wanted).finalizers());
-            Action::Create(new)
-        }
+        (None, ..) => creation(wanted),
+    }
+}
+
+pub(super) fn creation(wanted: &Value) -> Action {
+    let mut new = restorable(wanted);
+    // A controller may take a missing finalizer for a finished cleanup.
+    metadata_mut(&mut new)
+        .finalizers()
+        .copy_from(metadata(wanted).finalizers());
+    Action::Create(new)
+}
+
+impl Step {
+    /// The former address of a Service that has been created again with another.
+    pub(super) fn lost_address(&self) -> Option<String> {
+        let address = |service: &Option<Value>| {
+            let address = core_v1::Service::of(service.as_ref()?).spec().cluster_ip();
+            address.get().parse::<std::net::IpAddr>().ok()
+        };
+        let is_service = (self.resource.group, self.resource.kind) == ("", "Service");
+        let (present, former) = address(&self.present).zip(address(&self.wanted))?;
+        (is_service && present != former).then(|| former.to_string())
     }
 }
 
@@ -251,8 +266,8 @@ fn step(changed: &ChangedObject, present: Option<&Value>) -> Option<Step> {
     let is_unfinished = present
         .zip(wanted.as_ref())
         .is_some_and(|(present, wanted)| {
-            let is_same = object::uid(present) == object::uid(wanted);
-            has_undo_manager(present) || is_same && owners(present) != owners(wanted)
+            let keeps_owners = matches!(action, Action::RestoreClaim | Action::Keep(_));
+            has_undo_manager(present) || !keeps_owners && owners(present) != owners(wanted)
         });
     let notes = (wanted.as_ref().or(present)).map_or_default(|o| notes(resource, &action, o));
     Some(Step {
