@@ -134,6 +134,9 @@ fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachin
         outside.machine.ip(&route);
         check_node_ports(&outside.network)?;
     }
+    for worker in workers {
+        check_servers(&worker.node, Ipv4Addr::LOCALHOST, NODE_PORT, &pods)?;
+    }
     for from in workers.iter().flat_map(|w| [&w.pod, &w.node]) {
         check_node_ports(from)?;
         check_servers(from, CLUSTER_IP, 80, &pods)?;

@@ -76,6 +76,8 @@ pub struct NftablesConfig {
     pub service_cidr: IpNet,
     /// The pod range of the cluster, if it is known.
     pub cluster_cidr: Option<IpNet>,
+    /// The node's address. It stands in for the loopback address while packets are routed.
+    pub node_ip: IpAddr,
     /// Service addresses that the node itself listens on.
     pub local_vips: Vec<LocalVip>,
     /// TCP ports of the node's components. Services cannot use them on addresses of the node.

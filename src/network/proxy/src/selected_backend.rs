@@ -50,6 +50,7 @@ impl SelectedBackend {
         let nftables = NftablesConfig {
             service_cidr: family.service_cidr,
             cluster_cidr: family.cluster_cidr,
+            node_ip: family.node_ip,
             // Service addresses that the node itself listens on, such as the cluster DNS address.
             local_vips: config.local_vips_of(family.family()).cloned().collect(),
             // Ports of the node's own components, which Services must not capture.

@@ -22,6 +22,7 @@ async fn backend(kernel: &Kernel, nft: &Arc<FakeNft>) -> IpvsBackend {
     let config = NftablesConfig {
         service_cidr: service_cidr(),
         cluster_cidr: Some("10.244.0.0/16".parse().expect("valid")),
+        node_ip: [192, 0, 2, 1].into(),
         local_vips: Vec::new(),
         host_ports: Vec::new(),
         allows_cloud_metadata: false,

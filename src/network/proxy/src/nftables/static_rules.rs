@@ -3,6 +3,7 @@
 //! No I/O.
 
 use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use kontiki_api::reserved_ports::CLOSED_TO_PODS;
 use kontiki_base::IpFamily;
@@ -76,6 +77,9 @@ pub(super) const HAIRPIN: &str = "hairpin";
 const LOCAL_VIPS: &str = "local-vips";
 /// TCP ports of the node's components (not `hostPort`s of pods), which Services cannot use.
 const HOST_PORTS: &str = "host-ports";
+
+/// The chain for the node's own connections to localhost.
+const LOCALHOST_CHAIN: &str = "localhost";
 
 const PORT_KEY: &str = "meta l4proto . th dport";
 /// The type of [`PORT_KEY`].
@@ -163,8 +167,8 @@ fn base_chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
     Chain { name, hook, rules }
 }
 
-/// Matches packets to the addresses that serve node ports: the node's addresses, except loopback
-/// and Service addresses.
+/// Matches packets to the addresses that serve node ports to all clients: the node's addresses,
+/// except loopback and Service addresses.
 fn node_port_address_match(config: &NftablesConfig) -> String {
     let (ip, cidr) = (config.nft_family(), config.service_cidr);
     let loopback = config.family().loopback();
@@ -216,6 +220,13 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     let original_destination =
         format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
     let jump_services = "jump services".to_owned();
+    let mut from_node = vec![jump_services.clone()];
+    if !config.has_other_proxy {
+        let localhost = localhost(config.family());
+        from_node.push(format!(
+            "{ip} daddr {localhost} {ip} saddr {localhost} jump {LOCALHOST_CHAIN}"
+        ));
+    }
     let mut static_chains = vec![
         regular_chain(layout_version_chain(config), Vec::new()),
         regular_chain(
@@ -242,13 +253,9 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         nat(
             "nat-prerouting",
             "nat hook prerouting priority -100",
-            &[from_outside, jump_services.clone()],
+            &[from_outside, jump_services],
         ),
-        nat(
-            "nat-output",
-            "nat hook output priority -100",
-            &[jump_services],
-        ),
+        nat("nat-output", "nat hook output priority -100", &from_node),
         base_chain(
             "nat-postrouting",
             "nat hook postrouting priority 100",
@@ -283,6 +290,9 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             ],
         ),
     ];
+    if !config.has_other_proxy {
+        static_chains.extend(localhost_chains(config));
+    }
     if config.ipvs_balances_cluster_ips {
         let mark = ClientScope::AllWithNonPodsMasqueraded.masquerade_mark_rule(config);
         static_chains.push(regular_chain(IPVS_CHAIN, Vec::from_iter(mark)));
@@ -298,6 +308,64 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         ));
     }
     static_chains
+}
+
+/// The only loopback address with node ports. Resolvers listen on others.
+fn localhost(family: IpFamily) -> IpAddr {
+    match family {
+        IpFamily::V4 => Ipv4Addr::LOCALHOST.into(),
+        IpFamily::V6 => Ipv6Addr::LOCALHOST.into(),
+    }
+}
+
+/// The chains that serve node ports on localhost.
+///
+/// The kernel and IPVS route no packet with a loopback address through another link. The sysctl
+/// `route_localnet` would allow that, and open all loopback sockets to other hosts whenever its
+/// guarding rule is missing (CVE-2020-8558). Instead, packets have the node's address while they
+/// are routed. Connection tracking sees the loopback address, and masquerading replaces either.
+fn localhost_chains(config: &NftablesConfig) -> [Chain; 5] {
+    const LOOKUP_CHAIN: &str = "localhost-node-ports";
+    const TRANSLATED: &str = "ct status & (snat | dnat) == snat | dnat";
+    let (ip, node, localhost) = (
+        config.nft_family(),
+        config.node_ip,
+        localhost(config.family()),
+    );
+    let reply = format!("ct direction reply {TRANSLATED}");
+    [
+        // The first packet gets its source back if it is for no node port.
+        regular_chain(
+            LOCALHOST_CHAIN,
+            vec![
+                format!("{ip} saddr set {node} jump {LOOKUP_CHAIN}"),
+                format!("{ip} saddr set {localhost}"),
+            ],
+        ),
+        regular_chain(LOOKUP_CHAIN, vec![format!("{PORT_KEY} vmap @{NODE_PORTS}")]),
+        base_chain(
+            "localhost-output",
+            "filter hook output priority -110",
+            &[&format!(
+                "{ip} saddr {localhost} ct direction original {TRANSLATED} {ip} saddr set {node}"
+            )],
+        ),
+        base_chain(
+            "localhost-prerouting",
+            "filter hook prerouting priority -90",
+            &[&format!(
+                "{ip} daddr {localhost} {reply} {ip} daddr set {node}"
+            )],
+        ),
+        // IPVS translates replies at priority 98, and knows the client by the node's address.
+        base_chain(
+            "localhost-input",
+            "filter hook input priority 110",
+            &[&format!(
+                "ct original {ip} saddr {localhost} {reply} {ip} daddr set {localhost}"
+            )],
+        ),
+    ]
 }
 
 /// The rules that find the chain of a frontend.

@@ -16,6 +16,7 @@ fn config() -> NftablesConfig {
     NftablesConfig {
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
         cluster_cidr: Some("10.244.0.0/16".parse().expect("valid")),
+        node_ip: [192, 0, 2, 1].into(),
         local_vips: vec![LocalVip {
             ip: [10, 96, 0, 10].into(),
             protocol: Protocol::Udp,
@@ -299,5 +300,27 @@ fn schedulers_that_count_connections_are_not_supported() {
     for (name, supported) in [("sh", true), ("mh", true), ("wlc", false), ("rr", false)] {
         let scheduler = Scheduler::parse(name).expect("a known scheduler");
         assert_eq!(endpoint_chain::supports(scheduler), supported, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn both_backends_serve_node_ports_on_localhost_unless_another_proxy_runs() {
+    for (has_ipvs, has_other_proxy) in [(false, false), (true, false), (false, true)] {
+        let nft = Arc::new(FakeNft::default());
+        let config = NftablesConfig {
+            ipvs_balances_cluster_ips: has_ipvs,
+            has_other_proxy,
+            ..config()
+        };
+        let mut backend = NftablesBackend::new(config, nft.clone());
+        backend.prepare().await.expect("works");
+        let script = nft.transactions().concat();
+        for rule in [
+            "nat-output ip daddr 127.0.0.1 ip saddr 127.0.0.1 jump localhost\n",
+            "localhost-node-ports meta l4proto . th dport vmap @node-ports\n",
+        ] {
+            assert_eq!(script.contains(rule), !has_other_proxy, "{rule}");
+        }
+        assert!(!script.contains("nat-prerouting ip daddr 127."));
     }
 }

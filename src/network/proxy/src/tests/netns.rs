@@ -12,6 +12,7 @@ mod cluster;
 mod external;
 mod ipv6;
 mod load_balancers;
+mod localhost;
 // Helpers: the network namespaces of a node, its pods and an external host, with clients and
 // servers.
 mod node;

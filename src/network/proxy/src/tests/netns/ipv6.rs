@@ -137,6 +137,9 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
             "{to}"
         );
     }
+    for request in [tcp_request, udp_request] {
+        request(&test_node.node, "[::1]:30080", TIMEOUT).expect("an answer on localhost");
+    }
     assert!(
         is_refused(tcp_request(
             &test_node.external_host,
