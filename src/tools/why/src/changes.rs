@@ -9,15 +9,13 @@ use kontiki_json::Value;
 use kontiki_model::apps_v1::Deployment;
 use kontiki_reconcile::history::{Change, ChangeVerb, FieldChange, HistoryQuery, UNDO_CLIENT};
 
-use crate::inquiry::{ChainLink, Finding, Inquiry, Outcome, Trouble};
+use crate::inquiry::{Finding, Inquiry, Outcome, Trouble};
 use crate::objects::{Object, created_at};
-use crate::suspects::{self, LEAD_TIME, RECENT_TIME, Subject, Suspect};
-use crate::{owners, text};
+use crate::suspects::{self, Edit, LEAD_TIME, RECENT_TIME, Subject, Suspect};
+use crate::{commands, limit_ranges, owners, text};
 
 /// So many changes of an object, and recent ones of a namespace, are searched.
 const CHANGES_MAX: usize = 200;
-/// For so long a change that may have slowed requests down keeps the answer from being "No fault".
-const DOUBT_TIME: SignedDuration = SignedDuration::from_mins(15);
 const LISTED_MAX: usize = 4;
 const FIELDS_NAMED_MAX: usize = 3;
 const VALUE_CHARS_MAX: usize = 80;
@@ -55,7 +53,7 @@ pub(crate) struct Culprit {
     pub(crate) later_changes: usize,
 }
 
-fn removed_from_selector(field: &FieldChange) -> Option<&str> {
+pub(crate) fn removed_from_selector(field: &FieldChange) -> Option<&str> {
     field
         .path
         .strip_prefix("spec.selector.")
@@ -78,6 +76,28 @@ fn field_name(field: &FieldChange) -> String {
     }
 }
 
+/// Other values, such as those of variables, may be confidential.
+fn is_shown(field: &FieldChange) -> bool {
+    let name = field_name(field);
+    FIELD_NAMES.iter().any(|(_, known)| *known == name) || name == "the selector"
+}
+
+/// As in ` from 1 to 20m`; empty if they are not shown.
+fn values(field: &FieldChange) -> String {
+    let [before, after] = [&field.before, &field.after].map(|value| {
+        let value = value.as_ref()?;
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        Some(text).filter(|text| is_shown(field) && text.len() <= VALUE_CHARS_MAX)
+    });
+    match (before, after) {
+        (Some(before), Some(after)) => format!(" from {before} to {after}"),
+        (_, Some(after)) => format!(" to {after}"),
+        _ => String::new(),
+    }
+}
+
 /// What a change has done, as in `lowered the CPU limit of the Deployment web from 1 to 20m`.
 fn action(change: &Change) -> String {
     let object = format!("the {} {}", change.kind, change.name);
@@ -87,7 +107,11 @@ fn action(change: &Change) -> String {
         (ChangeVerb::Update, []) => return format!("changed {object}"),
         (ChangeVerb::Update, [field]) => field,
         (ChangeVerb::Update, fields) => {
-            let mut names = Vec::from_iter(fields.iter().map(field_name));
+            let with_values = |field: &FieldChange| match values(field).trim_start() {
+                "" => field_name(field),
+                values => format!("{} ({values})", field_name(field)),
+            };
+            let mut names = Vec::from_iter(fields.iter().map(with_values));
             names.dedup();
             if names.len() > FIELDS_NAMED_MAX {
                 names.truncate(FIELDS_NAMED_MAX);
@@ -104,16 +128,7 @@ fn action(change: &Change) -> String {
         return format!("{verb} {object}");
     }
     let name = field_name(field);
-    // Other values, such as those of variables, may be confidential.
-    let is_shown = !name.starts_with("the key ")
-        && (FIELD_NAMES.iter().any(|(_, known)| *known == name) || name == "the selector");
-    let [before, after] = [&field.before, &field.after].map(|value| {
-        let value = value.as_ref()?;
-        let text = value
-            .as_str()
-            .map_or_else(|| value.to_string(), str::to_owned);
-        Some(text).filter(|text| is_shown && text.len() <= VALUE_CHARS_MAX)
-    });
+    let is_shown = is_shown(field);
     let amounts = [&field.before, &field.after].map(|v| suspects::quantity(v.as_ref()));
     let verb = match (&field.before, &field.after, amounts) {
         (None, ..) => "set",
@@ -122,40 +137,114 @@ fn action(change: &Change) -> String {
         (_, _, [Some(before), Some(after)]) if is_shown && after > before => "raised",
         _ => "changed",
     };
-    let values = match (before, after) {
-        (Some(before), Some(after)) => format!(" from {before} to {after}"),
-        (_, Some(after)) => format!(" to {after}"),
-        _ => String::new(),
+    format!("{verb} {name} of {object}{}", values(field))
+}
+
+/// Whether a change has given its fields the values that an earlier one has replaced.
+fn takes_back(change: &Change, earlier: &Change) -> bool {
+    let is_inverse = |field: &FieldChange| {
+        earlier
+            .fields
+            .iter()
+            .any(|f| f.path == field.path && f.before == field.after && f.before != f.after)
     };
-    format!("{verb} {name} of {object}{values}")
+    is_same_object(change, earlier)
+        && !change.fields.is_empty()
+        && change.fields.iter().all(is_inverse)
+}
+
+fn is_same_object(a: &Change, b: &Change) -> bool {
+    a.kind == b.kind && a.name == b.name
 }
 
 impl Culprit {
     /// The user and the action.
     pub(crate) fn describe(&self) -> String {
-        format!("{} {}", self.change.user, action(&self.change))
+        let Change {
+            user,
+            kind,
+            name,
+            verb,
+            ..
+        } = &self.change;
+        match (verb, &**kind) {
+            (ChangeVerb::Delete, "ConfigMap" | "Secret") if self.later_changes > 0 => {
+                format!("{user} deleted the {kind} {name}, which was then created again")
+            }
+            _ => format!("{user} {}", action(&self.change)),
+        }
     }
 
     /// The command that undoes it, with a warning if that undoes more.
     pub(crate) fn undo(&self) -> String {
-        let change = &self.change;
-        let mut command = format!(
-            "kontiki undo {}/{}",
-            change.kind.to_lowercase(),
-            change.name
-        );
-        if !change.namespace.is_empty() {
-            command += &format!(" -n {}", change.namespace);
-        }
+        let to = (self.later_changes > 0).then(|| commands::time_before(&self.change));
+        let command = commands::undo_command(&commands::object_arguments(&self.change), to);
         match self.later_changes {
             0 => format!("`{command}`"),
             later => format!(
-                "`{command} --to {}`, which also undoes {}",
-                change.time - SignedDuration::from_millis(1),
+                "`{command}`, which also undoes {}",
                 text::count(later, "later change")
             ),
         }
     }
+}
+
+/// The changes of the object with a kind, a namespace and a name, the newest first; empty if they
+/// cannot be read.
+pub(crate) async fn read(inquiry: &Inquiry, key: [&str; 3]) -> Vec<Change> {
+    let [kind, namespace, name] = key.map(str::to_owned);
+    let query = HistoryQuery {
+        kind,
+        namespace,
+        name,
+        limit: Some(CHANGES_MAX),
+        ..HistoryQuery::default()
+    };
+    inquiry.history(query).await.unwrap_or_default().changes
+}
+
+/// Fills [`Inquiry::recent_changes`].
+pub(crate) async fn read_recent(inquiry: &mut Inquiry) {
+    inquiry.extend_deadline();
+    let Some(subject) = inquiry.chain.first() else {
+        return;
+    };
+    let mut query = HistoryQuery {
+        namespace: inquiry.subject_namespace().to_owned(),
+        since: Some(Timestamp::now() - RECENT_TIME),
+        limit: Some(CHANGES_MAX),
+        ..HistoryQuery::default()
+    };
+    if query.namespace.is_empty() {
+        query.kind.clone_from(&subject.kind);
+        query.name.clone_from(&subject.name);
+    }
+    inquiry.recent_changes = inquiry.history(query).await.unwrap_or_default().changes;
+}
+
+/// The recent changes of wanted fields that have not been set again, the newest first. An undo
+/// restores what has worked, and is left out.
+pub(crate) fn in_force(
+    inquiry: &Inquiry,
+    is_wanted: fn(&str, &FieldChange) -> bool,
+) -> Vec<Culprit> {
+    let changes = &inquiry.recent_changes;
+    let culprit = |(at, change): (usize, &Change)| {
+        let later = || changes[..at].iter().filter(|c| is_same_object(c, change));
+        let is_in_force = |own: &&FieldChange| {
+            let mut fields = later().flat_map(|c| &c.fields);
+            is_wanted(&change.kind, own) && !fields.any(|f| f.path == own.path)
+        };
+        let fields = Vec::from_iter(change.fields.iter().filter(is_in_force).cloned());
+        (!fields.is_empty() && change.client != UNDO_CLIENT).then(|| Culprit {
+            change: Change {
+                fields,
+                ..change.clone()
+            },
+            later_changes: later().count(),
+        })
+    };
+    changes.iter().enumerate().filter_map(culprit).collect()
 }
 
 /// The changes of objects, each read once.
@@ -163,22 +252,12 @@ impl Culprit {
 struct Histories(BTreeMap<[String; 3], Vec<Change>>);
 
 impl Histories {
-    /// The newest first; empty if they cannot be read.
     async fn of(&mut self, inquiry: &Inquiry, key: [&str; 3]) -> &[Change] {
-        let key = key.map(str::to_owned);
-        if !self.0.contains_key(&key) {
-            let [kind, namespace, name] = key.clone();
-            let query = HistoryQuery {
-                kind,
-                namespace,
-                name,
-                limit: Some(CHANGES_MAX),
-                ..HistoryQuery::default()
-            };
-            let page = inquiry.history(query).await.unwrap_or_default();
-            self.0.insert(key.clone(), page.changes);
+        let owned = key.map(str::to_owned);
+        if !self.0.contains_key(&owned) {
+            self.0.insert(owned.clone(), read(inquiry, key).await);
         }
-        &self.0[&key]
+        &self.0[&owned]
     }
 }
 
@@ -204,8 +283,16 @@ fn fitting(suspect: &Suspect, changes: &[Change], prefix: &str, until: Timestamp
             .window
             .as_ref()
             .is_none_or(|w| w.contains(&change.time));
-        if is_in_time && suspect.is_met_by(change, &fields) {
-            let later = changes[..index].iter().filter(|c| c.name == change.name);
+        let later = changes[..index].iter().filter(|c| c.name == change.name);
+        if let (Edit::Rewritten, ChangeVerb::Create) = (&suspect.edit, change.verb) {
+            let deletion = changes
+                .get(index + 1)
+                .filter(|c| c.verb == ChangeVerb::Delete);
+            found.extend(deletion.filter(|_| is_in_time).map(|deletion| Culprit {
+                later_changes: later.count() + 1,
+                change: deletion.clone(),
+            }));
+        } else if is_in_time && suspect.is_met_by(change, &fields) {
             found.push(Culprit {
                 later_changes: later.count(),
                 change: Change {
@@ -291,6 +378,13 @@ pub(crate) async fn find(inquiry: &Inquiry, suspects: &[Suspect]) -> Result<Culp
     }
 }
 
+/// Whether any change fits.
+pub(crate) async fn may_explain(inquiry: &Inquiry, suspects: &[Suspect]) -> bool {
+    !find(inquiry, suspects)
+        .await
+        .is_err_and(|all| all.is_empty())
+}
+
 /// Starts the message with the time, and with the change if there is one.
 pub(crate) fn introduce(finding: &mut Finding, culprit: Option<&Culprit>) {
     let trouble = finding.evidence.trouble;
@@ -322,64 +416,18 @@ fn offer_undo(finding: &mut Finding, culprit: &Culprit) {
     {
         return;
     }
-    let undo = format!("Undo it with {}.", culprit.undo());
+    let restart = match &*culprit.change.kind {
+        "LimitRange" => ", and restart the pods",
+        "ConfigMap" | "Secret" if finding.evidence.symptom.is_some() => {
+            ", and restart the pods that read it at their start"
+        }
+        _ => "",
+    };
+    let undo = format!("Undo it with {}{restart}.", culprit.undo());
     finding.remedy = match &*finding.remedy {
         "" => undo,
         remedy => format!("{undo} Otherwise: {remedy}"),
     };
-}
-
-/// Whether a change is likely to slow requests down although no container waits for anything:
-/// they queue at half of the replicas, or reach further pods.
-fn shifts_requests(change: &Change) -> bool {
-    change.fields.iter().any(|field| {
-        let [before, after] = [&field.before, &field.after].map(|v| v.as_ref()?.as_i64());
-        let is_halved = before
-            .zip(after)
-            .is_some_and(|(before, after)| (1..=before / 2).contains(&after));
-        field.path == "spec.replicas" && is_halved
-            || change.kind == "Service" && removed_from_selector(field).is_some()
-    })
-}
-
-/// Only the gateway measures latency, so elsewhere such a change leaves a doubt.
-async fn doubt_latency(inquiry: &Inquiry) -> Outcome {
-    let is_unmeasured =
-        |link: &&ChainLink| matches!(&*link.kind, "Service" | "Deployment" | "StatefulSet");
-    let Some(subject) = inquiry.chain.first().filter(is_unmeasured) else {
-        return Ok(());
-    };
-    let query = HistoryQuery {
-        namespace: subject.namespace.clone(),
-        since: Some(Timestamp::now() - DOUBT_TIME),
-        limit: Some(CHANGES_MAX),
-        ..HistoryQuery::default()
-    };
-    let changes = inquiry.history(query).await.unwrap_or_default().changes;
-    let culprit = changes.iter().enumerate().find_map(|(at, change)| {
-        let is_same = |c: &&Change| c.kind == change.kind && c.name == change.name;
-        let later = || changes[..at].iter().filter(is_same);
-        let is_own = |f: &FieldChange| change.fields.iter().any(|own| own.path == f.path);
-        let is_overwritten = later().flat_map(|c| &c.fields).any(is_own);
-        let counts = change.client != UNDO_CLIENT && inquiry.is_related(&change.kind, &change.name);
-        (counts && shifts_requests(change) && !is_overwritten).then(|| Culprit {
-            change: change.clone(),
-            later_changes: later().count(),
-        })
-    });
-    let Some(culprit) = culprit else {
-        return Ok(());
-    };
-    let mut finding = Finding::unknown(format!(
-        "no container waits for anything, but at {}, {}. That may slow requests down, and only those through the gateway are measured",
-        text::time(culprit.change.time),
-        culprit.describe()
-    ));
-    finding.evidence.revision = Some(culprit.change.revision);
-    Err(finding.with_remedy(format!(
-        "If they have been slow since, undo it with {}.",
-        culprit.undo()
-    )))
 }
 
 /// Names the change behind the finding, and lists other recent ones.
@@ -387,7 +435,16 @@ pub(crate) async fn attribute(inquiry: &mut Inquiry, mut outcome: Outcome) -> Ou
     inquiry.extend_deadline();
     let mut named = Vec::new();
     if let Err(finding) = &mut outcome {
-        match find(inquiry, &finding.evidence.suspects).await {
+        limit_ranges::add_origin(inquiry, finding).await;
+        let found = find(inquiry, &finding.evidence.suspects).await;
+        let is_tentative = finding.evidence.is_tentative;
+        match found.and_then(|one| {
+            if is_tentative {
+                Err(vec![one])
+            } else {
+                Ok(one)
+            }
+        }) {
             Ok(culprit) => {
                 introduce(finding, Some(&culprit));
                 offer_undo(finding, &culprit);
@@ -398,42 +455,25 @@ pub(crate) async fn attribute(inquiry: &mut Inquiry, mut outcome: Outcome) -> Ou
                     named.push(culprit.change.revision);
                     inquiry.notes.push(format!(
                         "may be the cause: at {}, {}; undo it with {}",
-                        text::time(culprit.change.time),
+                        text::exact_time(culprit.change.time),
                         culprit.describe(),
                         culprit.undo()
                     ));
                 }
             }
         }
-    } else {
-        outcome = doubt_latency(inquiry).await;
     }
     named.extend(outcome.as_ref().err().and_then(|f| f.evidence.revision));
     let is_unexplained = outcome.as_ref().is_err_and(|finding| {
         finding.evidence.trouble == Trouble::Broken && finding.evidence.revision.is_none()
     });
-    list_recent(inquiry, &named, is_unexplained).await;
+    list_recent(inquiry, &named, is_unexplained);
     outcome
 }
 
-async fn list_recent(inquiry: &mut Inquiry, named: &[u64], is_unexplained: bool) {
-    let Some(subject) = inquiry.chain.first() else {
-        return;
-    };
-    let is_namespace = subject.kind == "Namespace";
-    let mut query = HistoryQuery {
-        namespace: subject.namespace.clone(),
-        since: Some(Timestamp::now() - RECENT_TIME),
-        limit: Some(CHANGES_MAX),
-        ..HistoryQuery::default()
-    };
-    if is_namespace {
-        query.namespace.clone_from(&subject.name);
-    } else if subject.namespace.is_empty() {
-        query.kind.clone_from(&subject.kind);
-        query.name.clone_from(&subject.name);
-    }
-    let changes = inquiry.history(query).await.unwrap_or_default().changes;
+fn list_recent(inquiry: &mut Inquiry, named: &[u64], is_unexplained: bool) {
+    let is_namespace = inquiry.subject_kind() == "Namespace";
+    let changes = &inquiry.recent_changes;
     let is_listed = |change: &&Change| {
         let is_related = is_namespace || inquiry.is_related(&change.kind, &change.name);
         let is_wanted = match change.verb {
@@ -441,8 +481,8 @@ async fn list_recent(inquiry: &mut Inquiry, named: &[u64], is_unexplained: bool)
             ChangeVerb::Update => is_related,
             // What is gone is in no chain.
             ChangeVerb::Delete => {
-                let is_same = |c: &&Change| c.kind == change.kind && c.name == change.name;
-                let newest = changes.iter().find(is_same).map(|c| c.revision);
+                let newest = changes.iter().find(|c| is_same_object(c, change));
+                let newest = newest.map(|c| c.revision);
                 let is_direct = change.kind != "Pod" && change.cause.is_none();
                 is_unexplained && is_direct && newest == Some(change.revision)
             }
@@ -450,12 +490,17 @@ async fn list_recent(inquiry: &mut Inquiry, named: &[u64], is_unexplained: bool)
         is_wanted && !named.contains(&change.revision)
     };
     let notes = changes.iter().filter(is_listed).take(LISTED_MAX).map(|c| {
-        format!(
-            "recent change: at {}, {} {}",
-            text::time(c.time),
-            c.user,
-            action(c)
-        )
+        let earlier = changes
+            .iter()
+            .find(|e| e.revision < c.revision && takes_back(c, e));
+        let remark = earlier.map_or_default(|earlier| {
+            format!(
+                ", which takes back the change at {}",
+                text::exact_time(earlier.time)
+            )
+        });
+        let time = text::exact_time(c.time);
+        format!("recent change: at {time}, {} {}{remark}", c.user, action(c))
     });
     let notes = Vec::from_iter(notes);
     inquiry.notes.extend(notes);

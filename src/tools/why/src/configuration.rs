@@ -2,6 +2,7 @@
 
 use kontiki_api::Resource;
 use kontiki_api::catalogue::known;
+use kontiki_api::pod::InitContainer;
 use kontiki_model::core_v1::{Container, KeyToPath, Volume};
 use kontiki_model::{Field, List};
 
@@ -30,6 +31,8 @@ pub(crate) enum ConfigAccess {
     AllVariables(String),
     /// With the path in the container.
     SubPath(String),
+    /// An init container, or the start of the container's script, reads a file under this path.
+    ReadAtStart(String),
     /// The only one that follows changes while the container runs.
     Volume,
 }
@@ -81,6 +84,58 @@ fn volume_sources(volume: Field<'_, Volume>) -> Vec<VolumeSource<'_>> {
         ));
     }
     all
+}
+
+/// Whether it is an init container that prepares files for the others, and then ends.
+pub(crate) fn prepares_files(pod: &Pod, container: Field<'_, Container>) -> bool {
+    let mut init_containers = pod.spec().init_containers().iter();
+    let is_init = init_containers.any(|c| c.name().get() == container.name().get());
+    let mut written = container
+        .volume_mounts()
+        .iter()
+        .filter(|m| !m.read_only().get());
+    is_init
+        && !container.is_sidecar()
+        && written.any(|mount| {
+            let name = mount.name().get();
+            let volume = pod.spec().volumes().find(|v| v.name().get() == name);
+            volume.empty_dir().is_set() && is_mounted_later(pod, name)
+        })
+}
+
+fn is_mounted_later(pod: &Pod, volume: &str) -> bool {
+    let containers = pod.spec().containers().iter();
+    let mut mounts = containers.flat_map(|c| c.volume_mounts().iter());
+    mounts.any(|mount| mount.name().get() == volume)
+}
+
+/// The files in a directory that a shell script reads before its first loop, and does not name
+/// again. An empty name stands for all.
+fn read_by_script<'a>(script: &'a str, directory: &str) -> Vec<&'a str> {
+    const READERS: [&str; 6] = ["cp", "cat", ".", "source", "envsubst", "sed"];
+    // What follows one of these may run again, or is the text of another script.
+    const ENDS: [&str; 7] = ["while ", "until ", "for ", "<<", "()", "'", "\\$"];
+    let end = ENDS.iter().filter_map(|end| script.find(end)).min();
+    let (start, rest) = script.split_at(end.unwrap_or(script.len()));
+    let directory = directory.trim_end_matches('/');
+    let mut files = Vec::new();
+    for command in start.split([';', '&', '|', '\n', '(', ')', '`']) {
+        let mut words = command
+            .split([' ', '"', '<', '>'])
+            .filter(|word| !word.is_empty());
+        if !words.next().is_some_and(|word| READERS.contains(&word)) {
+            continue;
+        }
+        for path in words.filter_map(|word| word.strip_prefix(directory)) {
+            files.extend(match path {
+                "" | "/" | "/." | "/*" => Some(""),
+                path => path.strip_prefix('/'),
+            });
+        }
+    }
+    // A script that another script writes, or that runs in the background, may read again.
+    files.retain(|_| !rest.contains(directory) && !start.contains("#!"));
+    files
 }
 
 /// The references of `envFrom` come first, in their order.
@@ -140,21 +195,58 @@ pub(crate) fn references(pod: &Pod, container: Field<'_, Container>) -> Vec<Conf
         let volumes = pod.spec().volumes();
         let volume = volumes.find(|v| v.name().get() == mount.name().get());
         let sub_path = mount.sub_path().get().trim_start_matches("./");
-        let access = || match sub_path {
-            "" => ConfigAccess::Volume,
-            _ => ConfigAccess::SubPath(mount.mount_path().get().to_owned()),
-        };
-        for (kind, name, items, is_optional) in volume_sources(volume) {
-            if items.is_empty() {
-                let key = Some(sub_path).filter(|key| !key.is_empty());
-                add(kind, name, key, access(), is_optional);
+        let path = mount.mount_path().get();
+        let mut reads = vec![match sub_path {
+            "" if prepares_files(pod, container) && !is_mounted_later(pod, mount.name().get()) => {
+                ("", ConfigAccess::ReadAtStart(path.to_owned()))
             }
-            for item in items.iter() {
-                if std::path::Path::new(item.path().get()).starts_with(sub_path) {
-                    add(kind, name, item.key().opt(), access(), is_optional);
+            "" => ("", ConfigAccess::Volume),
+            _ => (sub_path, ConfigAccess::SubPath(path.to_owned())),
+        }];
+        if reads[0].1 == ConfigAccess::Volume {
+            let scripts = container.command().texts().chain(container.args().texts());
+            let files = scripts.flat_map(|script| read_by_script(script, path));
+            reads.extend(files.map(|file| (file, ConfigAccess::ReadAtStart(path.to_owned()))));
+        }
+        for (kind, name, items, is_optional) in volume_sources(volume) {
+            for (file, access) in &reads {
+                if items.is_empty() {
+                    let key = Some(*file).filter(|key| !key.is_empty());
+                    add(kind, name, key, access.clone(), is_optional);
+                }
+                for item in items.iter() {
+                    if std::path::Path::new(item.path().get()).starts_with(file) {
+                        add(kind, name, item.key().opt(), access.clone(), is_optional);
+                    }
                 }
             }
         }
     }
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_straight_start_of_a_script_reads_once() {
+        for (script, want) in [
+            ("cp /config/page /www/ && httpd -f", &["page"][..]),
+            ("echo \"$(cat /config/a)\" > /www/a; exec httpd", &["a"]),
+            ("cp -rL /config/. /www; while true; do sleep 9; done", &[""]),
+            (". /config/env\nserver", &["env"]),
+            ("httpd -f -h /config", &[]),
+            ("cp /configs/a /www", &[]),
+            ("while true; do cp /config/a /www; done", &[]),
+            (
+                "cp /config/a /www; while true; do cp /config/a /www; done",
+                &[],
+            ),
+            ("cat > /www/cgi <<EOF\ncat /config/a\nEOF", &[]),
+            ("echo 'true; cat /config/a' > /www/cgi", &[]),
+        ] {
+            assert_eq!(read_by_script(script, "/config"), want, "{script}");
+        }
+    }
 }

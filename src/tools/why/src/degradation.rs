@@ -2,30 +2,37 @@
 //! the running pods and the routes that those have seen.
 
 mod dependencies;
+mod exposure;
+mod images;
+mod incidents;
 pub(crate) mod load;
 mod readiness;
+mod regression;
+pub(crate) mod schedules;
+pub(crate) mod shifts;
 mod stale;
 pub(crate) mod traffic;
+mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::StreamExt;
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions;
-use kontiki_gateway::observations::TrafficSlot;
 use kontiki_kubelet::load::{NODE_LOAD_PATH, NodeLoad, PodLoad};
+use kontiki_model::core_v1::DNSPolicy;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::views::ServiceView;
 
-use crate::inquiry::{
-    ChainLink, Finding, Inquiry, Outcome, RouteTraffic, RunningPod, Symptom, Trouble, Verdict,
-};
+use crate::inquiry::{ChainLink, Finding, Inquiry, Outcome, RunningPod, Symptom, Trouble, Verdict};
 use crate::objects::{Object, Pod, labels_text};
 use crate::owners::{self, Workload};
-use crate::suspects::{self, Edit, Suspect};
-use crate::{autoscaler, changes, quantities, service, text, workload};
+use crate::suspects::{Edit, Suspect};
+use crate::{autoscaler, changes, pod, quantities, service, workload};
+use exposure::Exposure;
 use load::{Judgement, Shortage, neighbours};
 use stale::Configurations;
+use traffic::{Onset, Timing};
 
 /// So many pods are measured, first one of each workload.
 const PODS_MAX: usize = 32;
@@ -34,6 +41,7 @@ const CONCURRENT_PODS_MAX: usize = 8;
 const DEPTH_MAX: usize = 3;
 const DEPENDENCIES_MAX: usize = 16;
 const FURTHER_FINDINGS_MAX: usize = 3;
+const NEIGHBOURS: &str = "which other pods load the node";
 const LOAD: &str = "throttling, pressure and disks";
 
 /// The order in which findings of one verdict are preferred.
@@ -58,6 +66,8 @@ struct Candidate {
     slowdown: u64,
     /// The pod, and what it competes for on its node.
     shortage: Option<(Pod, Shortage)>,
+    /// For a route whose requests are bad.
+    onset: Option<(Onset, Timing)>,
 }
 
 impl Candidate {
@@ -68,6 +78,7 @@ impl Candidate {
             rank,
             slowdown: 0,
             shortage: None,
+            onset: None,
         }
     }
 }
@@ -204,6 +215,29 @@ async fn add_scaling(inquiry: &Inquiry, pod: &Pod, finding: &mut Finding) {
     }
 }
 
+/// The pods that a Deployment cannot create, or that have other labels, are behind no Service.
+async fn judge_rollout(
+    inquiry: &mut Inquiry,
+    chain: Vec<ChainLink>,
+    deployment: &Object,
+) -> Option<Candidate> {
+    let subject = std::mem::replace(&mut inquiry.chain, chain);
+    let outcome = workload::explain(inquiry, "Deployment", deployment).await;
+    let chain = std::mem::replace(&mut inquiry.chain, subject);
+    inquiry.running_pods.clear();
+    let mut finding = outcome.err()?;
+    if !workload::has_earlier_pods(deployment) {
+        return finding
+            .is_cause()
+            .then(|| Candidate::new(chain, finding, Rank::Autoscaler));
+    }
+    finding.message = format!(
+        "the Deployment {} still has pods of an earlier template: {}",
+        deployment.metadata.name, finding.message
+    );
+    Some(Candidate::new(chain, finding, Rank::Stale))
+}
+
 /// Rollouts and resizes that have not reached the pods, and autoscalers at their maximum.
 async fn judge_workloads(inquiry: &mut Inquiry, pods: &[RunningPod]) -> Vec<Candidate> {
     let mut found = Vec::new();
@@ -225,10 +259,12 @@ async fn judge_workloads(inquiry: &mut Inquiry, pods: &[RunningPod]) -> Vec<Cand
             continue;
         };
         inquiry.relate(kind, &object.metadata.name);
+        let above = chain[..chain.len().saturating_sub(1).max(1)].to_vec();
+        let is_followed = chain.iter().any(|link| link.uid == object.metadata.uid);
         if let Err(finding) = workload::check_held_rollout(kind, &object) {
-            let mut chain = chain.clone();
-            chain.truncate(chain.len().saturating_sub(1).max(1));
-            found.push(Candidate::new(chain, finding, Rank::Stale));
+            found.push(Candidate::new(above, finding, Rank::Stale));
+        } else if kind == "Deployment" && !is_followed && workload::has_outdated_replicas(&object) {
+            found.extend(judge_rollout(inquiry, above, &object).await);
         }
         let namespace = &*pod.metadata.namespace;
         if !autoscalers.contains_key(namespace) {
@@ -245,6 +281,30 @@ async fn judge_workloads(inquiry: &mut Inquiry, pods: &[RunningPod]) -> Vec<Cand
         }
     }
     found
+}
+
+/// Whether a pod asks the cluster's DNS first.
+async fn check_name_servers(inquiry: &Inquiry, client: &Pod) -> Outcome {
+    pod::check_dns_policy(client)?;
+    let spec = client.spec();
+    if !spec.dns_policy().is(DNSPolicy::None) {
+        return Ok(());
+    }
+    let first = spec.dns_config().nameservers().item(0).get();
+    match inquiry
+        .get::<ServiceView>(known::services(), "kube-system", "kube-dns")
+        .await
+    {
+        Ok(Some(dns)) if dns.spec.cluster_ip != first => {
+            let message = format!(
+                "the client {} first asks the name server {first} of its dnsConfig, and not the cluster's at {}",
+                client.metadata.name, dns.spec.cluster_ip
+            );
+            let fields = Suspect::pod_spec(client, &["dnsPolicy", "dnsConfig"]);
+            Err(Finding::cause(message, "Give it dnsPolicy: ClusterFirst.").suspecting([fields]))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Adds the pods of the Services that these pods name to the inquiry. Returns the faults of those
@@ -294,8 +354,12 @@ async fn enter_dependencies(
                         .iter()
                         .for_each(|backend| inquiry.add_running_pod(backend));
                     let chain = inquiry.chain.clone();
-                    let blocked =
-                        service::find_blocking_policy(inquiry, &service, ready, pod).await;
+                    let blocked = match check_name_servers(inquiry, pod).await {
+                        Ok(()) => {
+                            service::find_blocking_policy(inquiry, &service, ready, pod).await
+                        }
+                        Err(finding) => Some(finding),
+                    };
                     found.extend(blocked.map(|f| Candidate::new(chain, f, Rank::Dependency)));
                 }
             } else if let Err(finding) =
@@ -313,18 +377,21 @@ async fn enter_dependencies(
     found
 }
 
-/// A dependency is the cause only of something that was seen to suffer.
+/// A dependency is the cause only of something that was seen to suffer. Also returns the pods of
+/// all dependencies.
 async fn judge_dependencies(
     inquiry: &mut Inquiry,
     pods: &[RunningPod],
     objects: &mut Configurations,
     symptom: Option<Symptom>,
-) -> Vec<Candidate> {
+) -> (Vec<Candidate>, Vec<RunningPod>) {
     let mut seen = BTreeSet::new();
+    let mut all = Vec::new();
     let mut found = enter_dependencies(inquiry, pods, objects, &mut seen).await;
     for depth in 1..=DEPTH_MAX {
         let pods = std::mem::take(&mut inquiry.running_pods);
         found.extend(judge_loads(inquiry, &pods, false).await);
+        all.extend_from_slice(&pods);
         if pods.is_empty() || depth == DEPTH_MAX {
             break;
         }
@@ -357,53 +424,15 @@ async fn judge_dependencies(
         }
         candidate.rank = Rank::Dependency;
     }
-    found
-}
-
-/// What the gateways have measured for a route, with the changes that may have brought it about.
-fn judge_route(route: RouteTraffic, pods: &[RunningPod]) -> Option<Candidate> {
-    let uid = &route.chain.last()?.uid;
-    let backends = || {
-        pods.iter()
-            .filter(|p| p.routes.contains(uid))
-            .map(|p| &p.pod)
-    };
-    // Pods that have been replaced say nothing about the present ones.
-    let newest_ms = route.slots.iter().map(|slot| slot.age_ms).min()?;
-    let last_request = text::ago(newest_ms.saturating_sub(TrafficSlot::LENGTH_MS));
-    if backends().map(Pod::created_at).min() > Some(last_request) {
-        return None;
+    // A dependency that the requests do not need, or that is fast enough for them.
+    let traffic = &inquiry.own_traffic;
+    if symptom.is_none() && !traffic.is_empty() && traffic.iter().all(|t| traffic::is_healthy(t)) {
+        let note = |c: Candidate| format!("its requests are fast, but {}", c.finding.message);
+        inquiry
+            .notes
+            .extend(found.drain(..).take(FURTHER_FINDINGS_MAX).map(note));
     }
-    let finding = match traffic::judge(&route.slots) {
-        Some(traffic::Incident { finding, start }) => {
-            let newest = backends().max_by_key(|pod| pod.created_at());
-            let of_pod = |(pod, start): (&Pod, _)| {
-                let containers = pod.containers();
-                Vec::from_iter(
-                    containers
-                        .flat_map(|c| suspects::of_behaviour(pod, c.name().get(), &[], &start)),
-                )
-            };
-            let mut suspects = newest.zip(start.clone()).map_or_default(of_pod);
-            // Good requests have followed earlier changes.
-            suspects
-                .iter_mut()
-                .for_each(|suspect| suspect.window.clone_from(&start));
-            finding.suspecting(suspects)
-        }
-        None => {
-            let count = traffic::connect_failures(&route.slots)?;
-            let address = route.unreachable_endpoint?;
-            let ip = address.ip().to_string();
-            let pod = backends().find(|pod| pod.status().pod_ip().get() == ip)?;
-            Finding::unknown(format!(
-                "{count} connections of the gateway have failed in the last minute, the last to the pod {} at {address}; other pods have answered instead",
-                pod.metadata.name
-            ))
-            .with_remedy("Check that pod's log, and the paths between the nodes with `kontiki doctor`.")
-        }
-    };
-    Some(Candidate::new(route.chain, finding, Rank::Route))
+    (found, all)
 }
 
 async fn node_load(inquiry: &mut Inquiry, node: &str, what: &str) -> Option<NodeLoad> {
@@ -427,7 +456,7 @@ async fn name_neighbours(inquiry: &mut Inquiry, candidate: &mut Candidate) {
     let Some((pod, shortage)) = &candidate.shortage else {
         return;
     };
-    let load = node_load(inquiry, pod.node_name(), "which other pods load the node").await;
+    let load = node_load(inquiry, pod.node_name(), NEIGHBOURS).await;
     let own = (&*pod.metadata.namespace, &*pod.metadata.name);
     if let Some(users) = load.and_then(|load| neighbours::describe(&load, *shortage, own)) {
         candidate.finding.message += &format!("; {users}");
@@ -435,17 +464,25 @@ async fn name_neighbours(inquiry: &mut Inquiry, candidate: &mut Candidate) {
 }
 
 async fn candidates(inquiry: &mut Inquiry, outcome: &Outcome) -> (Vec<Candidate>, Option<Symptom>) {
-    let pods = std::mem::take(&mut inquiry.running_pods);
-    let routes = std::mem::take(&mut inquiry.routes).into_iter();
-    let mut found = Vec::from_iter(routes.filter_map(|route| judge_route(route, &pods)));
+    let mut pods = std::mem::take(&mut inquiry.running_pods);
+    let subject = inquiry.subject_kind().to_owned();
+    let namespace = inquiry.subject_namespace().to_owned();
+    let mut exposure = None;
+    if !pods.is_empty() && !matches!(&*subject, "PersistentVolumeClaim" | "Job" | "CronJob") {
+        let exposure = exposure.insert(Exposure::read(inquiry, &namespace).await);
+        if !matches!(&*subject, "Ingress" | "HTTPRoute" | "Namespace") {
+            exposure.observe(inquiry, &mut pods).await;
+        }
+        inquiry.extend_deadline();
+    }
+    let mut found = Vec::new();
+    for route in std::mem::take(&mut inquiry.routes) {
+        found.extend(incidents::judge(inquiry, route, &pods).await);
+    }
     let earlier = outcome.as_ref().err();
     let mut findings = found.iter().map(|c| &c.finding).chain(earlier);
     let symptom = findings.find_map(|finding| finding.evidence.symptom);
     found.extend(judge_loads(inquiry, &pods, symptom == Some(Symptom::Slowness)).await);
-    let subject = inquiry
-        .chain
-        .first()
-        .map_or_default(|link| link.kind.clone());
     if subject == "PersistentVolumeClaim" {
         found.retain(|candidate| candidate.finding.evidence.is_about_disk);
         return (found, symptom);
@@ -461,19 +498,38 @@ async fn candidates(inquiry: &mut Inquiry, outcome: &Outcome) -> (Vec<Candidate>
     let plain = Vec::from_iter(pods.iter().map(|running| &running.pod));
     let mut objects = Configurations::default();
     objects.read(inquiry, &plain).await;
-    for (index, finding) in stale::explain(inquiry, &plain, &objects).await {
+    let mut outdated = stale::explain(inquiry, &plain, &objects).await;
+    outdated.extend(images::explain(inquiry, &pods).await);
+    let mut groups = BTreeSet::new();
+    for (index, pod) in plain.iter().enumerate() {
+        if groups.insert(group(pod)) {
+            let finding = versions::of_configuration(inquiry, pod, &objects).await;
+            outdated.extend(finding.map(|finding| (index, finding)));
+        }
+    }
+    for (index, finding) in outdated {
         found.push(Candidate::new(
             pods[index].chain.clone(),
             finding,
             Rank::Stale,
         ));
     }
+    if let Some(exposure) = &exposure {
+        for finding in versions::of_deployments(inquiry, &namespace, exposure).await {
+            found.push(Candidate::new(inquiry.chain.clone(), finding, Rank::Stale));
+        }
+    }
+    let mut dependencies = Vec::new();
     if !found
         .iter()
         .any(|c| c.rank == Rank::Load && c.finding.is_cause())
     {
-        found.extend(judge_dependencies(inquiry, &pods, &mut objects, symptom).await);
+        let faults;
+        (faults, dependencies) = judge_dependencies(inquiry, &pods, &mut objects, symptom).await;
+        found.extend(faults);
     }
+    inquiry.extend_deadline();
+    incidents::weigh(inquiry, &mut found, &dependencies).await;
     (found, symptom)
 }
 
@@ -496,12 +552,16 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome 
     }
     inquiry.extend_deadline();
     let (mut found, symptom) = candidates(inquiry, &outcome).await;
+    // What was asked about is stale even if that does not explain the latency of its route.
+    let is_about_route =
+        outcome.is_err() || matches!(inquiry.subject_kind(), "Ingress" | "HTTPRoute");
     found.sort_by_key(|c| {
         let is_likely = symptom == Some(Symptom::Errors) && c.rank == Rank::Stale;
         let is_cause = c.finding.is_cause();
         (
-            !explains(c.rank, symptom),
+            is_about_route && !explains(c.rank, symptom),
             !is_cause,
+            !explains(c.rank, symptom),
             !is_likely,
             c.rank,
             std::cmp::Reverse(c.slowdown),
@@ -519,7 +579,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome 
     };
     let route = found
         .iter()
-        .find(|c| c.rank == Rank::Route)
+        .find(|c| c.onset.is_some_and(|(_, timing)| timing != Timing::Unseen))
         .map(|c| c.finding.evidence.clone());
     let (mut finding, earlier) = match found.first().is_some_and(is_better) {
         true => {
@@ -537,7 +597,7 @@ pub(crate) async fn explain(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome 
     // ones.
     let is_about_requests =
         finding.evidence.symptom.is_some() || finding.evidence.more_load_within.is_some();
-    if let Some(route) = route.filter(|route| is_about_requests && !route.suspects.is_empty()) {
+    if let Some(route) = route.filter(|_| is_about_requests) {
         finding.evidence.suspects.extend(route.suspects);
         finding.evidence.since = route.since;
     }

@@ -18,13 +18,12 @@ const FORBIDDEN: u16 = 403;
 
 const PROTOCOL: &str = "Declare the protocol that the backend speaks: with the Ingress annotation nginx.ingress.kubernetes.io/backend-protocol (HTTP, HTTPS or GRPC), or for a route with a BackendTLSPolicy or the appProtocol of the Service's port.";
 
-/// `hosts` are those that the object names. Returns whether a node has answered.
-pub(crate) async fn explain(
+/// Whether a node has answered, and what all have seen.
+pub(crate) async fn observe(
     inquiry: &mut Inquiry,
     kind: &str,
     route: &ObjectMeta,
-    hosts: &[&str],
-) -> Outcome<bool> {
+) -> (bool, Observations) {
     let part = Observations::part(kind, &route.namespace, &route.name);
     let answers = inquiry.ask_nodes::<Observations>(&part).await;
     let (has_answer, mut all) = (!answers.is_empty(), Observations::default());
@@ -35,7 +34,22 @@ pub(crate) async fn explain(
         all.traffic.extend(seen.traffic);
         all.unreachable_endpoint = all.unreachable_endpoint.or(seen.unreachable_endpoint);
     }
+    (has_answer, all)
+}
+
+/// `hosts` are those that the object names. Returns whether a node has answered.
+pub(crate) async fn explain(
+    inquiry: &mut Inquiry,
+    kind: &'static str,
+    route: &ObjectMeta,
+    hosts: &[&str],
+) -> Outcome<bool> {
+    let (has_answer, mut all) = observe(inquiry, kind, route).await;
     inquiry.routes.push(RouteTraffic {
+        kind,
+        metadata: route.clone(),
+        is_shared: false,
+        other_pods: Vec::new(),
         chain: inquiry.chain.clone(),
         slots: std::mem::take(&mut all.traffic),
         unreachable_endpoint: all.unreachable_endpoint,

@@ -13,7 +13,7 @@ use kontiki_api::{ApiError, ObjectMeta, Resource};
 use kontiki_gateway::observations::TrafficSlot;
 use kontiki_json::Value;
 use kontiki_model::core_v1::PodPhase;
-use kontiki_reconcile::history::{HistoryPage, HistoryQuery};
+use kontiki_reconcile::history::{Change, HistoryPage, HistoryQuery};
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::{Api, CallError, Client, ListParams};
 use serde::de::DeserializeOwned;
@@ -110,11 +110,18 @@ pub(crate) struct Evidence {
     /// Set if more work for a pod within this time would explain the finding.
     pub(crate) more_load_within: Option<RangeInclusive<Timestamp>>,
     pub(crate) is_about_disk: bool,
+    /// Set if the node's CPUs are taken, and the container's wait for them cannot be measured.
+    pub(crate) is_wait_unmeasured: bool,
+    /// Set if the measurements are too few to put the finding down to a change.
+    pub(crate) is_tentative: bool,
+    /// The pod, the container and the resource whose limit the finding is about.
+    pub(crate) limit: Option<(Pod, String, &'static str)>,
     /// The revision of the change that the message names.
     pub(crate) revision: Option<u64>,
 }
 
 /// A running pod, with the chain that has first led to it.
+#[derive(Clone)]
 pub(crate) struct RunningPod {
     pub(crate) pod: Pod,
     pub(crate) chain: Vec<ChainLink>,
@@ -122,11 +129,31 @@ pub(crate) struct RunningPod {
     pub(crate) routes: Vec<String>,
 }
 
-/// What the gateways have measured for the Ingress or route at the end of a chain.
+/// What the gateways have measured for an Ingress or a route.
 pub(crate) struct RouteTraffic {
+    pub(crate) kind: &'static str,
+    pub(crate) metadata: ObjectMeta,
+    /// It ends with the route, or with the object to which that leads.
     pub(crate) chain: Vec<ChainLink>,
     pub(crate) slots: Vec<TrafficSlot>,
     pub(crate) unreachable_endpoint: Option<SocketAddr>,
+    /// Whether the route also has backends that were not asked about.
+    pub(crate) is_shared: bool,
+    /// The ready pods of those.
+    pub(crate) other_pods: Vec<Pod>,
+}
+
+/// The image of a running container that names a tag.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RunningImage {
+    /// As in the pod's spec.
+    pub name: String,
+    /// That of its index, its manifest or its configuration, as in `sha256:ba78…`.
+    pub digest: String,
+    /// The name of a pod that runs it.
+    pub pod: String,
+    /// What to do if the tag now names another image.
+    pub remedy: String,
 }
 
 /// An object on the way to a finding.
@@ -152,6 +179,24 @@ pub struct Explanation {
     pub finding: Finding,
     /// Further facts, such as lines of a log.
     pub notes: Vec<String>,
+    /// The images of the pods, for a client that knows what their tags name now.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub images: Vec<RunningImage>,
+}
+
+impl Explanation {
+    /// Reports that the tag of an image now names another one. That is the finding, unless there
+    /// is one already.
+    pub fn add_outdated_image(&mut self, image: &RunningImage) {
+        let message = format!(
+            "the pod {} runs an earlier image than the one that was last pushed as {}",
+            image.pod, image.name
+        );
+        match self.finding.verdict {
+            Verdict::NoFault => self.finding = Finding::cause(message, &image.remedy),
+            _ => self.notes.push(format!("also: {message}")),
+        }
+    }
 }
 
 impl ChainLink {
@@ -203,6 +248,24 @@ impl Finding {
 
     pub(crate) fn suspecting(mut self, suspects: impl IntoIterator<Item = Suspect>) -> Finding {
         self.evidence.suspects.extend(suspects);
+        self
+    }
+
+    /// The change that has lowered the limit is a suspect.
+    pub(crate) fn about_limit(
+        mut self,
+        pod: &Pod,
+        container: &str,
+        resource: &'static str,
+    ) -> Finding {
+        self.evidence.limit = Some((pod.clone(), container.to_owned(), resource));
+        self.suspecting([Suspect::limit(pod, container, resource)])
+    }
+
+    pub(crate) fn doubted_unless(mut self, is_certain: bool) -> Finding {
+        if !is_certain {
+            self.verdict = Verdict::Unknown;
+        }
         self
     }
 
@@ -295,6 +358,11 @@ pub(crate) struct Inquiry {
     pub(crate) running_pods: Vec<RunningPod>,
     seen_pods: BTreeSet<String>,
     pub(crate) routes: Vec<RouteTraffic>,
+    /// The traffic of each route that leads only to the pods that were asked about.
+    pub(crate) own_traffic: Vec<Vec<TrafficSlot>>,
+    pub(crate) images: Vec<RunningImage>,
+    /// Those of the subject's namespace, or else of the subject; the newest first.
+    pub(crate) recent_changes: Vec<Change>,
     /// Findings that count only if nothing fails now, each with its chain.
     pub(crate) deferred: Vec<(Vec<ChainLink>, Finding)>,
     /// What could not be checked, and why.
@@ -318,6 +386,9 @@ impl Inquiry {
             running_pods: Vec::new(),
             seen_pods: BTreeSet::new(),
             routes: Vec::new(),
+            own_traffic: Vec::new(),
+            images: Vec::new(),
+            recent_changes: Vec::new(),
             deferred: Vec::new(),
             unchecked: BTreeMap::new(),
             related: BTreeSet::new(),
@@ -357,6 +428,19 @@ impl Inquiry {
         }
     }
 
+    /// The kind of the object that was asked about.
+    pub(crate) fn subject_kind(&self) -> &str {
+        self.chain.first().map_or("", |link| &link.kind)
+    }
+
+    /// The namespace that was asked about, or that of the object. Empty if there is none.
+    pub(crate) fn subject_namespace(&self) -> &str {
+        self.chain.first().map_or("", |link| match &*link.kind {
+            "Namespace" => &link.name,
+            _ => &link.namespace,
+        })
+    }
+
     /// Notes an object whose recent changes are worth listing.
     pub(crate) fn relate(&mut self, kind: &str, name: &str) {
         self.related.insert((kind.to_owned(), name.to_owned()));
@@ -393,6 +477,11 @@ impl Inquiry {
             .flat_map(|c| configuration::references(pod, c))
         {
             self.relate(reference.kind.resource().kind, &reference.name);
+        }
+        for volume in pod.spec().volumes().iter() {
+            if let Some(claim) = volume.persistent_volume_claim().claim_name().opt() {
+                self.relate("PersistentVolumeClaim", claim);
+            }
         }
         if pod.is_in(PodPhase::Running) && !pod.metadata.is_deleting() {
             let state = if pod.is_ready() {
@@ -617,6 +706,7 @@ impl Inquiry {
             chain: self.chain,
             finding,
             notes: self.notes,
+            images: self.images,
         }
     }
 }

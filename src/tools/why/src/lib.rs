@@ -14,12 +14,14 @@
 mod autoscaler;
 mod certificates;
 mod changes;
+mod commands;
 mod configuration;
 mod degradation;
 mod dispatch;
 mod gateway;
 mod inquiry;
 mod kinds;
+mod limit_ranges;
 mod namespace;
 mod node;
 mod objects;
@@ -46,7 +48,9 @@ use kontiki_json::Value;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::Api;
 
-pub use inquiry::{ChainLink, Explanation, Finding, Verdict};
+pub use commands::{object_arguments, time_before, undo_command};
+use degradation::{schedules, shifts};
+pub use inquiry::{ChainLink, Explanation, Finding, RunningImage, Verdict};
 use inquiry::{Inquiry, Outcome};
 
 /// The [`Explanation`] for a query with `object` (KIND/NAME), `namespace`, and optionally `from`: a
@@ -87,9 +91,22 @@ pub async fn answer(api: Arc<dyn Api>, query: Vec<(String, String)>) -> Result<V
         }
         None => dispatch::explain(&mut inquiry, resource, &object, ConnectionSource::Any).await,
     };
+    changes::read_recent(&mut inquiry).await;
     let outcome = Box::pin(confirm(&mut inquiry, outcome)).await;
+    let outcome = Box::pin(judge_recent_changes(&mut inquiry, outcome)).await;
     let outcome = Box::pin(changes::attribute(&mut inquiry, outcome)).await;
     Ok(kontiki_json::json!(inquiry.conclude(outcome).await))
+}
+
+/// Finds the changes that are a finding by themselves.
+async fn judge_recent_changes(inquiry: &mut Inquiry, outcome: Outcome) -> Outcome {
+    inquiry.extend_deadline();
+    let is_idle =
+        |f: &Finding| f.verdict == Verdict::Waiting && inquiry.subject_kind() == "CronJob";
+    if outcome.as_ref().err().is_none_or(is_idle) {
+        schedules::explain(inquiry).await?;
+    }
+    shifts::explain(inquiry, outcome).await
 }
 
 /// Asks the nodes to confirm what the objects say, unless these already show a cause, and then

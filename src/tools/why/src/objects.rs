@@ -98,6 +98,20 @@ impl Pod {
         created_at(&self.metadata)
     }
 
+    /// The last start of a container that runs; without one, the pod's creation.
+    pub(crate) fn started_at(&self) -> Timestamp {
+        let all = self.status().lasting_containers();
+        let starts = all.filter_map(|c| c.state().running().started_at().timestamp());
+        starts.fold(self.created_at(), Timestamp::max)
+    }
+
+    /// The start of the last run that a restart of its container has followed.
+    pub(crate) fn previous_start(&self) -> Option<Timestamp> {
+        let all = self.status().lasting_containers();
+        all.filter_map(|c| c.last_state().terminated().started_at().timestamp())
+            .max()
+    }
+
     pub(crate) fn readiness_changed_at(&self) -> Option<Timestamp> {
         let ready = core_v1::Pod::of(&self.json).condition(PodConditionType::Ready);
         ready.last_transition_time().timestamp()

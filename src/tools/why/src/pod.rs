@@ -349,7 +349,12 @@ async fn explain_container(
         // end may be that for another image or size.
         let repeated_end = last_end.filter(|end| {
             let last_run = time(end.finished_at()).duration_since(time(end.started_at()));
-            running_for < RECOVERY_TIME.min(last_run * 2 + SCHEDULER_TIME)
+            // A lack of memory returns with the load, however long the last run was.
+            let proof = match end.reason().get() {
+                "OOMKilled" => RECOVERY_TIME,
+                _ => RECOVERY_TIME.min(last_run * 2 + SCHEDULER_TIME),
+            };
+            running_for < proof
                 && !["Unknown", "NodeShutdown"].contains(&end.reason().get())
                 && (end.exit_code().get() != 0 || status.restart_count().get() > 1)
         });
@@ -519,9 +524,11 @@ async fn explain_end(
         .iter()
         .any(|e| e.is_about_container(name) && e.reason == "Killing");
     let fields: &[&str] = if is_killed { &PROBES } else { &[] };
-    let limit = (end.reason().get() == "OOMKilled").then(|| Suspect::limit(pod, name, "memory"));
-    let behaviour = suspects::of_behaviour(pod, name, fields, &start);
-    finding.suspecting(limit).suspecting(behaviour)
+    let finding = finding.suspecting(suspects::of_behaviour(pod, name, fields, &start));
+    match end.reason().get() {
+        "OOMKilled" => finding.about_limit(pod, name, "memory"),
+        _ => finding,
+    }
 }
 
 async fn describe_end(
@@ -668,28 +675,37 @@ pub(crate) async fn explain_any(inquiry: &mut Inquiry, pods: &[Pod]) -> Outcome 
     })
 }
 
+/// Whether a pod can resolve the names of Services.
+pub(crate) fn check_dns_policy(client: &Pod) -> Outcome {
+    let (name, spec) = (&client.metadata.name, client.spec());
+    let (dns_policy, has_host_network) = (spec.dns_policy(), spec.host_network().get());
+    let uses_node_dns = dns_policy.is(DNSPolicy::Default)
+        || has_host_network && dns_policy.is(DNSPolicy::ClusterFirst);
+    if !uses_node_dns {
+        return Ok(());
+    }
+    let policy = if has_host_network {
+        "ClusterFirstWithHostNet"
+    } else {
+        "ClusterFirst"
+    };
+    Err(Finding::cause(
+        format!(
+            "the client {name} uses the name servers of its node, which do not know the names of Services"
+        ),
+        format!("Give it dnsPolicy: {policy}."),
+    )
+    .suspecting([Suspect::pod_spec(client, &["dnsPolicy", "hostNetwork"])]))
+}
+
 /// Checks what a client needs for a connection, after all else has passed.
 pub(crate) async fn explain_client(inquiry: &mut Inquiry, client: &Pod, uses_dns: bool) -> Outcome {
-    let (name, spec) = (&client.metadata.name, client.spec());
     if !client.is_in(PodPhase::Running) {
         return explain(inquiry, client).await;
     }
     check_node(inquiry, client).await?;
-    let (dns_policy, has_host_network) = (spec.dns_policy(), spec.host_network().get());
-    let uses_node_dns = dns_policy.is(DNSPolicy::Default)
-        || has_host_network && dns_policy.is(DNSPolicy::ClusterFirst);
-    if uses_dns && uses_node_dns {
-        let policy = if has_host_network {
-            "ClusterFirstWithHostNet"
-        } else {
-            "ClusterFirst"
-        };
-        return Err(Finding::cause(
-            format!(
-                "the client {name} uses the name servers of its node, which do not know the names of Services"
-            ),
-            format!("Give it dnsPolicy: {policy}."),
-        ));
+    if uses_dns {
+        check_dns_policy(client)?;
     }
     let from = client.node_name();
     let others = Vec::from_iter(inquiry.nodes().filter(|n| *n != from).map(str::to_owned));

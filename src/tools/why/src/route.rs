@@ -35,14 +35,17 @@ fn missing(route: (&str, &ObjectMeta), kind: &str, namespace: &str, name: &str) 
 
 /// A port of a Service, by its name or else by its number.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Backend<'a> {
-    namespace: &'a str,
-    name: &'a str,
+pub(crate) struct Backend<'a> {
+    pub(crate) namespace: &'a str,
+    pub(crate) name: &'a str,
     port_name: &'a str,
     port: i64,
 }
 
-fn ingress_backends<'a>(namespace: &'a str, spec: Field<'a, IngressSpec>) -> Vec<Backend<'a>> {
+pub(crate) fn ingress_backends<'a>(
+    namespace: &'a str,
+    spec: Field<'a, IngressSpec>,
+) -> Vec<Backend<'a>> {
     let paths = spec.rules().iter().flat_map(|r| r.http().paths().iter());
     let backends = paths.map(|p| p.backend()).chain([spec.default_backend()]);
     let services = backends.filter_map(|backend| backend.service().present());
@@ -51,6 +54,19 @@ fn ingress_backends<'a>(namespace: &'a str, spec: Field<'a, IngressSpec>) -> Vec
         name: service.name().get(),
         port_name: service.port().name().get(),
         port: service.port().number().get(),
+    }))
+}
+
+pub(crate) fn route_backends(route: &RouteView) -> Vec<Backend<'_>> {
+    let references = (route.spec.rules.iter())
+        .flat_map(|rule| &rule.backend_refs)
+        .map(|backend| &backend.reference)
+        .filter(|r| has_kind(r, "Service"));
+    Vec::from_iter(references.map(|r| Backend {
+        namespace: namespace_of(r, &route.metadata),
+        name: &r.name,
+        port_name: "",
+        port: r.port.unwrap_or_default().into(),
     }))
 }
 
@@ -214,18 +230,7 @@ pub(crate) async fn explain_http_route(inquiry: &mut Inquiry, route: &RouteView)
         return Err(Finding::unknown("no controller has reported on the route")
             .with_remedy("Check spec.parentRefs, and the class of the Gateway."));
     }
-    let references = spec
-        .rules
-        .iter()
-        .flat_map(|rule| &rule.backend_refs)
-        .map(|backend| &backend.reference)
-        .filter(|r| has_kind(r, "Service"));
-    let backends = Vec::from_iter(references.map(|r| Backend {
-        namespace: namespace_of(r, metadata),
-        name: &r.name,
-        port_name: "",
-        port: r.port.unwrap_or_default().into(),
-    }));
+    let backends = route_backends(route);
     let is_built_in = status
         .parents
         .iter()

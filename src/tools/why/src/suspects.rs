@@ -17,7 +17,7 @@ pub(crate) const LEAD_TIME: SignedDuration = SignedDuration::from_mins(10);
 /// The changes of this time are recent.
 pub(crate) const RECENT_TIME: SignedDuration = SignedDuration::from_hours(1);
 /// The fields of a container that decide what it does.
-const BEHAVIOUR: [&str; 8] = [
+pub(crate) const BEHAVIOUR: [&str; 8] = [
     "image",
     "command",
     "args",
@@ -55,6 +55,11 @@ pub(crate) enum Edit {
     AnyWrite,
     /// The new value has this text as a value, and the old one has not.
     Introduced(String),
+    /// The same, or the creation of the object.
+    Set(String),
+    /// Any update, or the deletion of an object that was then created again.
+    Rewritten,
+    Created,
     /// Before it, this selector of a Service matched one of these sets of labels.
     Unmatched(BTreeMap<String, String>, Vec<BTreeMap<String, String>>),
 }
@@ -191,9 +196,11 @@ impl Suspect {
         let amounts = |f: &FieldChange| [&f.before, &f.after].map(|v| quantity(v.as_ref()));
         let mut all = fields.iter();
         match (&self.edit, change.verb) {
-            (Edit::AnyWrite, _) | (Edit::Removed, ChangeVerb::Delete) => true,
-            (_, ChangeVerb::Create | ChangeVerb::Delete) => false,
-            (Edit::Any, _) => true,
+            (Edit::AnyWrite, _)
+            | (Edit::Removed, ChangeVerb::Delete)
+            | (Edit::Created | Edit::Set(_), ChangeVerb::Create) => true,
+            (_, ChangeVerb::Create | ChangeVerb::Delete) | (Edit::Created, _) => false,
+            (Edit::Any | Edit::Rewritten, _) => true,
             (Edit::Removed, _) => all.any(|field| field.after.is_none()),
             (Edit::Lowered, _) => all.any(|field| match amounts(field) {
                 [before, Some(after)] => before.is_none_or(|before| after < before),
@@ -201,7 +208,7 @@ impl Suspect {
             }),
             (Edit::Reduced, _) => all.any(|field| matches!(amounts(field), [b, a] if a < b)),
             (Edit::Raised, _) => all.any(|field| matches!(amounts(field), [b, a] if a > b)),
-            (Edit::Introduced(text), _) => all.any(|field| {
+            (Edit::Introduced(text) | Edit::Set(text), _) => all.any(|field| {
                 let has = |value: &Option<Value>| value.iter().any(|v| contains_text(v, text));
                 has(&field.after) && !has(&field.before)
             }),

@@ -2,7 +2,9 @@
 
 mod changes;
 mod degradation;
+mod regressions;
 mod shop;
+mod versions;
 
 use kontiki_api::catalogue::known;
 use kontiki_json::json;

@@ -4,10 +4,19 @@ use jiff::{SignedDuration, Timestamp};
 
 /// As in `15:02 UTC`, with the date unless that is today's.
 pub(crate) fn time(time: Timestamp) -> String {
+    with_date(time, "%R")
+}
+
+/// The same with seconds.
+pub(crate) fn exact_time(time: Timestamp) -> String {
+    with_date(time, "%T")
+}
+
+fn with_date(time: Timestamp, format: &str) -> String {
     let date = |time: Timestamp| time.strftime("%F").to_string();
     match date(time) == date(Timestamp::now()) {
-        true => time.strftime("%R UTC").to_string(),
-        false => time.strftime("%F %R UTC").to_string(),
+        true => format!("{} UTC", time.strftime(format)),
+        false => format!("{} {} UTC", date(time), time.strftime(format)),
     }
 }
 

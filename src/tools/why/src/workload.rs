@@ -12,11 +12,13 @@ use kontiki_reconcile::OwnershipView;
 
 use crate::inquiry::{self, Finding, Inquiry, Outcome};
 use crate::objects::{Object, Pod};
-use crate::pod;
 use crate::suspects::{Edit, Suspect};
+use crate::{pod, text};
 
 /// Two runs of a CronJob may overlap by chance.
 const OVERLAPPING_JOBS_MIN: usize = 3;
+/// A rollout that waits this long for each pod is held.
+const READY_SECONDS_MIN: i64 = 300;
 const HANGING_JOB: &str =
     "See in its log what it waits for. activeDeadlineSeconds ends a Job that hangs.";
 /// A part of the refusal of a pod, and its remedy.
@@ -71,9 +73,15 @@ fn is_complete(job: &Object) -> bool {
     conditions::is_true(&job.conditions, JobConditionType::Complete)
 }
 
-fn has_outdated_replicas(workload: &Object) -> bool {
+/// Whether a Deployment has pods of an earlier template.
+pub(crate) fn has_earlier_pods(workload: &Object) -> bool {
+    let status = workload.read::<Deployment>().status();
+    status.updated_replicas().get() < status.replicas().get()
+}
+
+pub(crate) fn has_outdated_replicas(workload: &Object) -> bool {
     let updated = workload.read::<Deployment>().status().updated_replicas();
-    updated.get() < replicas(workload).unwrap_or(0)
+    updated.get() < replicas(workload).unwrap_or(0) || has_earlier_pods(workload)
 }
 
 /// Finds a setting that keeps pods on an earlier template.
@@ -93,7 +101,7 @@ pub(crate) fn check_held_rollout(kind: &str, workload: &Object) -> Outcome {
     let status = stateful_set.status();
     let daemons = workload.read::<DaemonSet>().status();
     let outdated = match kind {
-        "StatefulSet" => status.replicas().get() - status.updated_replicas().get(),
+        "Deployment" | "StatefulSet" => status.replicas().get() - status.updated_replicas().get(),
         "DaemonSet" => {
             daemons.current_number_scheduled().get() - daemons.updated_number_scheduled().get()
         }
@@ -101,6 +109,9 @@ pub(crate) fn check_held_rollout(kind: &str, workload: &Object) -> Outcome {
     };
     let strategy = stateful_set.spec().update_strategy();
     let partition = strategy.rolling_update().partition().get();
+    let ready_seconds = stateful_set.spec().min_ready_seconds().get();
+    let is_ready = status.ready_replicas().get() >= status.replicas().get()
+        && daemons.number_ready().get() >= daemons.current_number_scheduled().get();
     let (setting, remedy) = match strategy.type_().get() {
         _ if outdated <= 0 => return Ok(()),
         "OnDelete" => (
@@ -110,6 +121,10 @@ pub(crate) fn check_held_rollout(kind: &str, workload: &Object) -> Outcome {
         _ if outdated <= partition => (
             format!("the partition {partition}"),
             "Lower spec.updateStrategy.rollingUpdate.partition to 0, once you have verified the new template.",
+        ),
+        _ if ready_seconds >= READY_SECONDS_MIN && is_ready => (
+            format!("minReadySeconds: {ready_seconds}"),
+            "Lower spec.minReadySeconds, or wait: each new pod has to be ready for so long before the next follows.",
         ),
         _ => return Ok(()),
     };
@@ -137,11 +152,15 @@ fn enter(inquiry: &mut Inquiry, kind: &str, workload: &Object) -> Outcome {
                 "DaemonSet" => workload.read::<DaemonSet>().status().number_ready(),
                 _ => deployment.status().ready_replicas(),
             };
-            format!(
-                "has {} of {} pods ready",
-                ready.get(),
-                desired_pods(workload)
-            )
+            match (ready.get(), desired_pods(workload)) {
+                (ready, desired) if ready > desired as i64 => {
+                    format!(
+                        "has {} ready, and needs {desired}",
+                        text::count(ready as usize, "pod")
+                    )
+                }
+                (ready, desired) => format!("has {ready} of {desired} pods ready"),
+            }
         }
     };
     inquiry.enter(kind, metadata, state)?;

@@ -117,6 +117,9 @@ impl Reader<'_> {
             ConfigAccess::SubPath(path) => {
                 format!("the subPath mount {path} of the container {container}")
             }
+            ConfigAccess::ReadAtStart(path) => {
+                format!("the command of the container {container}, from {path}")
+            }
             _ => format!("envFrom of the container {container}"),
         }
     }
@@ -132,7 +135,14 @@ fn readers_of<'a>(
         .status()
         .lasting_containers()
         .find(|s| s.name().get() == name);
-    let Some(started_at) = status.and_then(|s| s.state().running().started_at().timestamp()) else {
+    let state = status.map(|status| status.state());
+    let started_at = state.and_then(
+        |state| match configuration::prepares_files(pod, container) {
+            true => state.terminated().started_at().timestamp(),
+            false => state.running().started_at().timestamp(),
+        },
+    );
+    let Some(started_at) = started_at else {
         return Vec::new();
     };
     let mut overridden =
@@ -237,7 +247,8 @@ fn last_write(reader: &Reader<'_>, object: &Object) -> Timestamp {
     times.fold(created_at(&object.metadata), Timestamp::max)
 }
 
-async fn restart_remedy(inquiry: &Inquiry, pod: &Pod) -> String {
+/// `what` is the thing that the pod lacks, as in `values`.
+pub(super) async fn restart_remedy(inquiry: &Inquiry, pod: &Pod, what: &str) -> String {
     let owner = owners::of_pod(inquiry, &pod.metadata).await;
     match owner.filter(|o| matches!(o.kind, "Deployment" | "StatefulSet" | "DaemonSet")) {
         Some(owner)
@@ -251,16 +262,16 @@ async fn restart_remedy(inquiry: &Inquiry, pod: &Pod) -> String {
                 != "OnDelete" =>
         {
             format!(
-                "`kubectl rollout restart {} {}` starts the pods with the present values.",
+                "`kubectl rollout restart {} {}` starts the pods with the present {what}.",
                 owner.kind.to_lowercase(),
                 inquiry::arguments(&owner.object.metadata)
             )
         }
         _ if pod.metadata.controller().is_some() => format!(
-            "`kubectl delete pod {}` replaces the pod by one with the present values.",
+            "`kubectl delete pod {}` replaces the pod by one with the present {what}.",
             inquiry::arguments(&pod.metadata)
         ),
-        _ => "Create the pod anew, so that it gets the present values.".to_owned(),
+        _ => format!("Create the pod anew, so that it gets the present {what}."),
     }
 }
 
@@ -305,7 +316,7 @@ async fn explain_object(
                 format!("{subject} ({})", reader.how()),
                 format!(
                     "{} If the change was a mistake, undo it with {}.",
-                    restart_remedy(inquiry, pod).await,
+                    restart_remedy(inquiry, pod, "values").await,
                     culprit.undo()
                 ),
             ),
@@ -336,7 +347,7 @@ async fn explain_object(
     ));
     Some((
         reader.index,
-        finding.with_remedy(restart_remedy(inquiry, pod).await),
+        finding.with_remedy(restart_remedy(inquiry, pod, "values").await),
     ))
 }
 

@@ -174,3 +174,40 @@ async fn an_amount_with_the_wrong_unit_is_spelled_out() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn a_change_and_its_rollback_read_differently() {
+    let shop = Shop::new(json!({}));
+    for (minutes, values) in [(7, ["app:1", "app:2"]), (6, ["app:2", "app:1"])] {
+        let [image, variable] = ["image", "env[A].value"].map(|field| {
+            let path = format!("{CONTAINER}.{field}");
+            shop.change(minutes, "Deployment/web", &path, values.map(Value::from))
+        });
+        let mut change = image;
+        change.fields.extend(variable.fields);
+        shop.api.record(change);
+    }
+    let texts = [
+        "the image (from app:1 to app:2) and containers[web].env[A].value of the Deployment web",
+        "(from app:2 to app:1) and containers[web].env[A].value of the Deployment web, which takes back the change at",
+    ];
+    shop.expect("deploy/web", NoFault, &texts).await;
+}
+
+#[tokio::test]
+async fn pods_beyond_the_replicas_are_not_counted_as_a_share_of_them() {
+    let shop = Shop::new(json!({}));
+    shop.edit(
+        crate::inquiry::resource("apps", "deployments"),
+        "web",
+        |deployment| {
+            deployment["status"]["readyReplicas"] = 2.into();
+        },
+    );
+    let query = vec![("object".into(), "deploy/web".into())];
+    let explanation = crate::answer(shop, query).await.expect("it exists");
+    assert_eq!(
+        explanation["chain"][0]["state"],
+        "has 2 pods ready, and needs 1"
+    );
+}

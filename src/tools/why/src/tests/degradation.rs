@@ -1,14 +1,13 @@
 //! Workloads that run, and are slow or stale.
 
 use kontiki_api::catalogue::{self, known};
-use kontiki_gateway::observations::{Observations, ObservedResponse, TrafficSlot};
 use kontiki_json::{Value, json};
-use kontiki_kubelet::load::{NODE_LOAD_PATH, PodLoad};
+use kontiki_kubelet::load::NODE_LOAD_PATH;
 use kontiki_reconcile::history::ChangeVerb;
 
-use super::shop::{CONTAINER, Shop, forbidden, minutes_ago};
+use super::shop::{CONTAINER, Shop, forbidden, minutes_ago, set_traffic, slow_requests};
 use crate::Verdict::{Cause, NoFault, Unknown};
-use crate::degradation::load::tests::{crowded_node, load, throttled, waiting};
+use crate::degradation::load::tests::{crowded_node, load, waiting};
 use crate::degradation::traffic::tests::slot;
 use crate::inquiry::resource;
 
@@ -19,23 +18,6 @@ const SUBJECTS: [&str; 5] = [
     "ingress/web",
     "ns/default",
 ];
-
-fn slow_requests() -> PodLoad {
-    load(&[throttled(100, 4900, (50, 53))], 9)
-}
-
-fn set_traffic(shop: &Shop, status: u16, traffic: Vec<TrafficSlot>) {
-    let seen = Observations {
-        responses: vec![ObservedResponse {
-            status,
-            age_ms: 1000,
-            own_error: None,
-        }],
-        traffic,
-        ..Observations::default()
-    };
-    shop.answer(&Shop::gateway_path(), &seen);
-}
 
 #[tokio::test]
 async fn throttling_is_found_from_every_side_and_starts_with_its_change() {
@@ -222,6 +204,7 @@ async fn a_pod_is_stale_only_while_a_key_that_it_reads_at_its_start_differs() {
             ],
         )
         .await;
+        set_traffic(&shop, 200, Vec::new());
         write_secret(
             &shop,
             2,
@@ -318,12 +301,14 @@ async fn a_slow_dependency_is_the_cause_only_of_requests_that_are_slow() {
     )
     .await;
     shop.answer("db-1", &slow_requests());
-    shop.expect(
-        "ingress/web",
-        Cause,
-        &["the Service db", "db-1 is throttled"],
-    )
-    .await;
+    for object in ["ingress/web", "svc/web", "deploy/web", "pod/web-1"] {
+        shop.expect(object, Cause, &["the Service db", "db-1 is throttled"])
+            .await;
+    }
+    set_traffic(&shop, 200, vec![slot(10, 20, 0)]);
+    shop.expect("deploy/web", NoFault, &["its requests are fast, but"])
+        .await;
+    set_traffic(&shop, 200, Vec::new());
     shop.expect(
         "deploy/web",
         Unknown,
@@ -336,7 +321,7 @@ async fn a_slow_dependency_is_the_cause_only_of_requests_that_are_slow() {
 async fn a_route_that_has_become_slow_names_only_a_change_at_that_time() {
     let shop = Shop::new(json!({}));
     shop.record(
-        6,
+        5,
         "Deployment/web",
         &format!("{CONTAINER}.image"),
         ["app:1", "app:2"],
@@ -348,7 +333,7 @@ async fn a_route_that_has_become_slow_names_only_a_change_at_that_time() {
     );
     shop.expect(
         "ingress/web",
-        Unknown,
+        Cause,
         &["when alice changed the image of the Deployment web from app:1 to app:2"],
     )
     .await;

@@ -10,14 +10,15 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_api::well_known::GATEWAY_CONTROLLER_NAME;
 use kontiki_api::{ApiError, Reason, Resource};
-use kontiki_gateway::observations::Observations;
+use kontiki_gateway::observations::{Observations, ObservedResponse, TrafficSlot};
 use kontiki_json::{Value, json};
+use kontiki_kubelet::load::PodLoad;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::history::{Change, FieldChange, HistoryPage, HistoryQuery};
 use kontiki_reconcile::{Api, CallError, ListPage, ListParams, Request, WatchParams, WatchStream};
 use serde::Serialize;
 
-use crate::degradation::load::tests::load;
+use crate::degradation::load::tests::{load, throttled};
 use crate::inquiry::resource;
 use crate::{Explanation, Verdict, answer};
 
@@ -29,6 +30,23 @@ pub(super) fn minutes_ago(minutes: i64) -> Timestamp {
 
 pub(super) fn forbidden() -> CallError {
     CallError::Refused(ApiError::new(Reason::Forbidden, "forbidden"))
+}
+
+pub(super) fn slow_requests() -> PodLoad {
+    load(&[throttled(100, 4900, (50, 53))], 9)
+}
+
+pub(super) fn set_traffic(shop: &Shop, status: u16, traffic: Vec<TrafficSlot>) {
+    let seen = Observations {
+        responses: vec![ObservedResponse {
+            status,
+            age_ms: 1000,
+            own_error: None,
+        }],
+        traffic,
+        ..Observations::default()
+    };
+    shop.answer(&Shop::gateway_path(), &seen);
 }
 
 #[derive(Default)]
@@ -79,7 +97,7 @@ impl Shop {
             let owner = json!({"apiVersion": "apps/v1", "kind": kind, "name": name, "uid": owner["metadata"]["uid"], "controller": true});
             json!({"labels": labels, "ownerReferences": [owner]})
         };
-        let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}});
+        let spec = json!({"replicas": 1, "selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}}});
         let status = json!({"readyReplicas": 1, "updatedReplicas": 1});
         let mut object = json!({"spec": spec, "status": status});
         let deployment = self.put(resource("apps", "deployments"), name, object.clone());

@@ -11,6 +11,7 @@ use kontiki_client::{RestClient, percent_encode};
 use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_reconcile::history::{Change, HistoryPage, HistoryQuery};
+use kontiki_why::object_arguments;
 
 use crate::cluster_access::ReportArgs;
 use crate::output::{self, Confirmation, print};
@@ -159,7 +160,7 @@ async fn erase(args: &HistoryCommand, client: &RestClient, mut query: HistoryQue
         } = &query;
         format!("the history has no {kind}/{name} in the namespace {namespace}")
     })?;
-    let object = text::object_arguments(newest);
+    let object = object_arguments(newest);
     (args.confirmation).ask(&format!("the changes of {object} can then not be undone"))?;
     let present = raw::api_client(client);
     let present = present.get_opt::<Value>(resource_of(newest), &newest.namespace, &newest.name);

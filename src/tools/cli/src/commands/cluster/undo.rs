@@ -21,6 +21,7 @@ use kontiki_json::Value;
 use kontiki_model::{core_v1, metadata};
 use kontiki_reconcile::history::{ChangeVerb, HistoryQuery, UNDO_CLIENT};
 use kontiki_reconcile::{CallError, Client, ListParams};
+use kontiki_why::{object_arguments, undo_command};
 use tokio::time::Instant;
 
 use super::claims::{self, ClaimPlan, DataSource, NoData, Observed};
@@ -90,7 +91,7 @@ impl Plan {
 
     /// The step's line in the plan, and whether it writes.
     fn describe(&self, step: &Step) -> Option<(String, bool)> {
-        let object = text::object_arguments(&step.change);
+        let object = object_arguments(&step.change);
         Some(match &step.action {
             Action::Nothing if step.is_unfinished => (format!("finish  {object}"), true),
             Action::Nothing => return None,
@@ -174,7 +175,7 @@ async fn plan_former_address(client: &Client, step: &mut Step) {
         ..ListParams::default()
     };
     let holders = client.list::<Value>(step.resource, holders).await;
-    let object = text::object_arguments(&step.change);
+    let object = object_arguments(&step.change);
     if holders.is_ok_and(|all| all.is_empty()) && metadata(present).finalizers().is_empty() {
         step.action = plan::creation(wanted);
         step.notes.push(format!(
@@ -197,7 +198,7 @@ async fn make_plan(
         let (resource, newest) = (changed.resource(), &changed.changes[0]);
         let present = client.get_opt::<Value>(resource, &newest.namespace, &newest.name);
         let present = present.await;
-        present.with_context(|| format!("cannot read {}", text::object_arguments(newest)))
+        present.with_context(|| format!("cannot read {}", object_arguments(newest)))
     });
     let present: Vec<Option<Value>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
     let mut steps = plan::plan(&selection, &present);
@@ -212,12 +213,12 @@ async fn make_plan(
         is_deleting && step.wanted.is_some() && !matches!(step.action, Action::Keep(_))
     };
     if let Some(step) = steps.iter().find(is_deleting) {
-        return Ok(Err(StillDeleting(text::object_arguments(&step.change))));
+        return Ok(Err(StillDeleting(object_arguments(&step.change))));
     }
     let (mut observed, mut missing) = (BTreeMap::new(), String::new());
     let mut plans: BTreeMap<String, Vec<ClaimPlan>> = BTreeMap::new();
     for step in steps.iter().filter(|s| s.action == Action::RestoreClaim) {
-        let (namespace, object) = (&step.change.namespace, text::object_arguments(&step.change));
+        let (namespace, object) = (&step.change.namespace, object_arguments(&step.change));
         let claim = step.wanted.as_ref().expect("a restored claim is wanted");
         let may_be_empty = args.allow_empty.iter().any(|c| c == object::name(claim));
         if !observed.contains_key(namespace) {
@@ -258,13 +259,14 @@ async fn settled_plan(
     let deadline = Instant::now() + DELETION_TIME_MAX;
     let mut notice = output::WaitNotice::new("the end of a deletion");
     let _progress = output::progress("planning");
-    let mut last_revision = None;
     loop {
         match make_plan(args, request, clients).await? {
             // Objects may have gone between the reads of the history and of the cluster.
-            Ok(plan) if last_revision == Some(plan.selection.last_deletion()) => return Ok(plan),
-            Ok(plan) if Instant::now() >= deadline => return Ok(plan),
-            Ok(plan) => last_revision = Some(plan.selection.last_deletion()),
+            Ok(plan) => {
+                if Instant::now() >= deadline || !plan.selection.lacks_deletions(clients.0).await? {
+                    return Ok(plan);
+                }
+            }
             Err(StillDeleting(object)) if Instant::now() >= deadline => {
                 bail!(
                     "{object} is still being deleted, which has to end first; see `kontiki why {object}`"
@@ -314,16 +316,15 @@ async fn run(args: &UndoCommand) -> Result<()> {
         _ = tokio::signal::ctrl_c() => Err(anyhow!("interrupted")),
     };
     // An age would mean a later time in a second run.
-    let (object, to) = (&plan.selection.arguments, args.to);
-    let to = to.map_or_default(|time| format!(" --to {time}"));
+    let object = &plan.selection.arguments;
     result.with_context(|| {
-        format!(
-            "the undo is incomplete; once the cause is removed, run `kontiki undo {object}{to}`"
-        )
+        let command = undo_command(object, args.to);
+        format!("the undo is incomplete; once the cause is removed, run `{command}`")
     })?;
     match plan.selection.time_before_undo(&rest).await {
-        Ok(Some(time)) => print(&format!(
-            "Done. To take this back: kontiki undo {object} --to {time}"
+        Ok(time @ Some(_)) => print(&format!(
+            "Done. To take this back: {}",
+            undo_command(object, time)
         )),
         _ => print("Done."),
     }

@@ -1,8 +1,12 @@
 //! `kontiki why`: prints a master's explanation of an object.
 
+use std::io::ErrorKind;
+
 use anyhow::{Context, Result, bail};
 use console::style;
-use kontiki_client::percent_encode;
+use kontiki_client::{RestClient, percent_encode};
+use kontiki_kubelet::images::reference::ImageReference;
+use kontiki_pushedimages::ImageClient;
 use kontiki_why::{Explanation, Verdict};
 
 use crate::cluster_access::ReportArgs;
@@ -77,6 +81,29 @@ fn describe(explanation: &Explanation) -> String {
     text
 }
 
+/// Compares the running images with those that were pushed under their tags.
+async fn check_images(client: RestClient, explanation: &mut Explanation) {
+    let masters = ImageClient(client);
+    for image in explanation.images.clone() {
+        let Ok(name) = ImageReference::parse(&image.name).map(|name| name.full_name()) else {
+            continue;
+        };
+        match masters.find(&name).await {
+            Ok(pushed) => {
+                let mut digests = pushed.blobs.iter().map(|blob| blob.digest.to_string());
+                if !digests.any(|digest| digest == image.digest) {
+                    return explanation.add_outdated_image(&image);
+                }
+            }
+            Err(e) if e.kind() == ErrorKind::NotFound => {}
+            Err(e) => {
+                let note = format!("not checked: whether later images were pushed ({e})");
+                return explanation.notes.push(note);
+            }
+        }
+    }
+}
+
 async fn run(args: &WhyCommand) -> Result<()> {
     let ReportArgs { access, format } = &args.report;
     let namespace = access.namespace(args.namespace.as_deref());
@@ -87,9 +114,11 @@ async fn run(args: &WhyCommand) -> Result<()> {
     ]
     .map(|v| percent_encode(v.map_or("", String::as_str)));
     let path = format!("/kontiki/v1/why?object={object}&namespace={namespace}&from={from}");
-    let answer = crate::raw::get(&access.connect()?, &path).await?;
-    let explanation: Explanation =
+    let client = access.connect()?;
+    let answer = crate::raw::get(&client, &path).await?;
+    let mut explanation: Explanation =
         serde_json::from_slice(&answer.body).context("the answer is no explanation")?;
+    check_images(client, &mut explanation).await;
     format.print(
         &explanation,
         || describe(&explanation),

@@ -58,8 +58,8 @@ fn limit_text(measured: &Measured<'_>) -> String {
     })
 }
 
-fn limit_suspect(measured: &Measured<'_>) -> Suspect {
-    Suspect::limit(measured.pod, &measured.load.name, "cpu")
+fn at_limit(measured: &Measured<'_>, finding: Finding) -> Finding {
+    finding.about_limit(measured.pod, &measured.load.name, "cpu")
 }
 
 /// Whether a start that was throttled throughout has gone on into the next interval, and ended
@@ -119,7 +119,7 @@ pub(super) fn throttling(measured: &Measured<'_>) -> Option<Judgement> {
         Some(episode.since - SCALING_TIME..=episode.since + SCALING_TIME);
     let slowdown = 100 + percent(c.throttled_us, c.cpu_us.max(1));
     Some(Judgement::Finding(
-        finding.suspecting([limit_suspect(measured)]),
+        at_limit(measured, finding),
         slowdown,
         None,
     ))
@@ -150,9 +150,7 @@ pub(super) fn slow_start(measured: &Measured<'_>) -> Option<Judgement> {
     let remedy =
         "Raise or remove its CPU limit if requests are slow too. Send some, and ask again.";
     let finding = finding.slow().with_remedy(remedy);
-    Some(Judgement::SlowStart(
-        finding.suspecting([limit_suspect(measured)]),
-    ))
+    Some(Judgement::SlowStart(at_limit(measured, finding)))
 }
 
 /// The wait for a CPU that no limit explains.
@@ -182,13 +180,18 @@ fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
     if busy < BUSY_PERCENT_MIN || c.unwatched_cpu_us < WORK_US_MIN.max(c.cpu_us / 2) {
         return None;
     }
-    let finding = Finding::unknown(format!(
+    let mut finding = Finding::unknown(format!(
         "{} probably waits for a CPU: the CPUs of its node {} are {busy} % busy. The waits of its short-lived processes cannot be measured with cgroup v1",
         measured.subject(),
         measured.pod.node_name()
     ));
+    let busy_time = episode(&measured.pod_load.node, SHORTAGE_RECENT_MS, |c, _| {
+        Sign::of(percent(c.busy_us, c.capacity_us) >= BUSY_PERCENT_MIN, true)
+    });
+    finding.evidence.since = busy_time.map(|episode| episode.since);
+    finding.evidence.is_wait_unmeasured = true;
     Some(Judgement::Finding(
-        finding.with_remedy(SHARE_REMEDY),
+        finding.slow().with_remedy(SHARE_REMEDY),
         100,
         Some(Shortage::Cpu),
     ))

@@ -7,7 +7,6 @@ use super::{
     present,
 };
 use crate::inquiry::Finding;
-use crate::suspects::Suspect;
 use crate::text::{self, percent};
 
 const RAISE_LIMIT: &str = "Raise its memory limit and request, or make it use less.";
@@ -20,8 +19,8 @@ pub(super) const STALL_PERCENT_MIN: u64 = 10;
 const STALL_US_MIN: u64 = 1_000_000;
 
 fn at_limit(measured: &Measured<'_>, finding: Finding, slowdown: u64) -> Judgement {
-    let suspect = Suspect::limit(measured.pod, &measured.load.name, "memory");
-    Judgement::Finding(finding.suspecting([suspect]), slowdown, None)
+    let finding = finding.about_limit(measured.pod, &measured.load.name, "memory");
+    Judgement::Finding(finding, slowdown, None)
 }
 
 /// With cgroup v1, the container goes on if the kernel kills another than its first process.

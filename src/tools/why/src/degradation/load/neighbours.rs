@@ -64,6 +64,17 @@ pub(crate) fn describe(load: &NodeLoad, shortage: Shortage, own: (&str, &str)) -
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
+/// Whether other pods than `own` use most of the CPU time that the node spends.
+pub(crate) fn take_most_cpus(load: &NodeLoad, own: (&str, &str)) -> bool {
+    let others = load
+        .pods
+        .iter()
+        .filter(|pod| (&*pod.namespace, &*pod.name) != own);
+    let (node, node_ms) = present(&load.node);
+    let used_us: u64 = others.map(|pod| pod.per_second.cpu_us).sum();
+    percent(used_us, node.per_second(node_ms).busy_us) >= 50
+}
+
 /// A shortage from which the pods of a node suffer.
 pub(crate) fn judge_node(name: &str, load: &NodeLoad) -> Option<Finding> {
     let (node, node_ms) = present(&load.node);

@@ -4,9 +4,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use console::style;
 use jiff::Timestamp;
-use kontiki_api::catalogue;
 use kontiki_json::Value;
 use kontiki_reconcile::history::{Change, ChangeVerb, FieldChange, HistoryPage};
+use kontiki_why::object_arguments;
 use similar::{ChangeTag, TextDiff};
 
 use crate::report::{clean_text, printable};
@@ -15,29 +15,6 @@ use crate::report::{clean_text, printable};
 const ONE_LINE_CHARS_MAX: usize = 60;
 /// Changed lines of one value. `-o json` has all.
 const LINES_MAX: usize = 40;
-
-/// The object of a change as kubectl names it, quoted for a shell if need be.
-fn object_name(change: &Change) -> String {
-    let is_built_in = catalogue::by_api_version(&change.api_version, &change.kind).is_some();
-    let group = change.api_version.rsplit_once('/').filter(|_| !is_built_in);
-    let group = group.map_or_default(|(group, _)| format!(".{group}"));
-    let word = format!("{}{group}/{}", change.kind.to_lowercase(), change.name);
-    match word
-        .chars()
-        .all(|c| c.is_ascii_alphanumeric() || "./:-_".contains(c))
-    {
-        true => word,
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
-/// The object with its namespace, as commands take it.
-pub(crate) fn object_arguments(change: &Change) -> String {
-    match &*change.namespace {
-        "" => object_name(change),
-        namespace => format!("{} -n {namespace}", object_name(change)),
-    }
-}
 
 /// The user, the verb and the object, as in `anna (kubectl) deleted namespace/shop`.
 pub(crate) fn summary(change: &Change) -> String {

@@ -14,12 +14,12 @@ use kontiki_model::meta_v1::OwnerReference;
 use kontiki_model::{core_v1, metadata};
 use kontiki_reconcile::history::UNDO_CLIENT;
 use kontiki_reconcile::{CallError, Client, DeleteOptions, PatchKind, Request, Verb, if_exists};
+use kontiki_why::object_arguments;
 use tokio::time::Instant;
 
 use super::Plan;
 use super::plan::{self, Action, Step};
 use crate::commands::cluster::claims;
-use crate::commands::cluster::history::text::object_arguments;
 use crate::commands::cluster::volume::operation::discover;
 use crate::output::{self, print};
 

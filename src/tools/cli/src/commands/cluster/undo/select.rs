@@ -9,12 +9,12 @@ use kontiki_client::RestClient;
 use kontiki_json::Value;
 use kontiki_model::metadata;
 use kontiki_reconcile::history::{Change, ChangeVerb, HistoryQuery, UNDO_CLIENT};
+use kontiki_why::{object_arguments, time_before, undo_command};
 
 use crate::commands::cluster::history::{self, text};
 
 /// The clocks of masters differ by less.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
-const TICK: SignedDuration = SignedDuration::from_micros(1);
 /// The changes of the named object among which the last one is searched.
 const RECENT_CHANGES: usize = 1000;
 const PRUNING_TIME_MAX: SignedDuration = SignedDuration::from_secs(10);
@@ -87,26 +87,42 @@ impl Selection {
             .is_some_and(|release| is_in(release, object))
     }
 
-    pub(super) fn last_deletion(&self) -> u64 {
-        let changes = self.objects.iter().flat_map(|object| &object.changes);
-        let caused = changes.filter(|change| change.cause.is_some());
-        caused
-            .map(|change| change.revision)
-            .max()
-            .unwrap_or_default()
-    }
-
-    /// The time just before the first write of an undo since the selection.
-    pub(super) async fn time_before_undo(&self, rest: &RestClient) -> Result<Option<Timestamp>> {
+    /// The changes since the selection, without their objects.
+    async fn later_changes(&self, rest: &RestClient) -> Result<Vec<Change>> {
         let query = HistoryQuery {
             since: Some(self.newest.1 - CLOCK_SKEW_MAX),
             has_objects: false,
             has_secrets: false,
             ..self.query.clone()
         };
-        let changes = history::read(rest, &query).await?.changes.into_iter();
-        let own = changes.filter(|c| c.revision > self.newest.0 && c.client == UNDO_CLIENT);
-        Ok(own.map(|change| change.time - TICK).min())
+        let mut changes = history::read(rest, &query).await?.changes;
+        changes.retain(|change| change.revision > self.newest.0);
+        Ok(changes)
+    }
+
+    /// Whether a later change deletes a selected object, or continues a selected deletion.
+    fn is_outdated_by(&self, later: &Change) -> bool {
+        let mut selected = self.objects.iter().flat_map(|object| &object.changes);
+        let is_continued = |c: &Change| {
+            later
+                .cause
+                .is_some_and(|cause| cause == c.cause.unwrap_or(c.revision))
+        };
+        later.verb == ChangeVerb::Delete
+            && selected.any(|c| is_continued(c) || key(c) == key(later))
+    }
+
+    /// Whether a deletion has gone on since the selection.
+    pub(super) async fn lacks_deletions(&self, rest: &RestClient) -> Result<bool> {
+        let later = self.later_changes(rest).await?;
+        Ok(later.iter().any(|change| self.is_outdated_by(change)))
+    }
+
+    /// The time just before the first write of an undo since the selection.
+    pub(super) async fn time_before_undo(&self, rest: &RestClient) -> Result<Option<Timestamp>> {
+        let later = self.later_changes(rest).await?;
+        let own = later.iter().filter(|change| change.client == UNDO_CLIENT);
+        Ok(own.map(time_before).min())
     }
 }
 
@@ -177,7 +193,7 @@ async fn check_last_change(
     last: Option<&Change>,
     is_helm: bool,
 ) -> Result<()> {
-    let (newest, object) = (&changes[0], text::object_arguments(&changes[0]));
+    let (newest, object) = (&changes[0], object_arguments(&changes[0]));
     if let Some(cause) = newest.cause {
         let query = HistoryQuery {
             before: Some(cause + 1),
@@ -187,9 +203,12 @@ async fn check_last_change(
         let found = history::read(rest, &query).await?.changes;
         let first = found.iter().find(|change| change.revision == cause);
         let other = first.map_or_default(|first| {
-            format!("run `kontiki undo {}`, or ", text::object_arguments(first))
+            format!(
+                "run `{}`, or ",
+                undo_command(&object_arguments(first), None)
+            )
         });
-        let time = newest.time - TICK;
+        let time = time_before(newest);
         bail!("{object} was deleted with what it belonged to: {other}add `--to {time}`");
     }
     let is_undone_creation =
@@ -198,7 +217,7 @@ async fn check_last_change(
         && !is_undone_creation
         && !is_helm
     {
-        let time = newest.time - TICK;
+        let time = time_before(newest);
         bail!("{object} was deleted by an undo; to bring it back, add `--to {time}`");
     }
     let is_creation =
@@ -210,7 +229,7 @@ async fn check_last_change(
         let remedy = match deletion {
             Some(deletion) => format!(
                 "to return to before its deletion, add `--to {}`",
-                deletion.time - TICK
+                time_before(deletion)
             ),
             None => "name a time with --to; `kontiki history` shows the changes".to_owned(),
         };
@@ -299,7 +318,7 @@ pub(super) async fn select(rest: &RestClient, request: &Request) -> Result<Selec
     );
     let arguments = match own.first() {
         _ if is_helm => format!("{HELM}/{name} -n {namespace}"),
-        Some(change) => text::object_arguments(change),
+        Some(change) => object_arguments(change),
         None => format!("namespace/{name}"),
     };
     let (title, start_time, start_revision, user) = match *to {
@@ -425,6 +444,30 @@ mod tests {
         let deletion = change(2, "a", ChangeVerb::Delete, ("kubectl", "1"));
         let finalized = change(3, "a", ChangeVerb::Update, ("kubectl", "1"));
         assert_eq!(last(&[undone, finalized, deletion, edit]), Some(2));
+    }
+
+    #[test]
+    fn only_its_own_deletions_outdate_a_selection() {
+        let changes = vec![change(1, "owner", ChangeVerb::Delete, ("kubectl", "1"))];
+        let role = Role::Named;
+        let selection = Selection {
+            objects: vec![ChangedObject { role, changes }],
+            ..Selection::default()
+        };
+        for (later, want) in [
+            (caused(5, "follower", 1), true),
+            (
+                change(5, "owner", ChangeVerb::Delete, ("kubectl", "2")),
+                true,
+            ),
+            (caused(5, "of another", 4), false),
+            (
+                change(5, "another", ChangeVerb::Delete, ("kubectl", "2")),
+                false,
+            ),
+        ] {
+            assert_eq!(selection.is_outdated_by(&later), want, "{later:?}");
+        }
     }
 
     #[test]
