@@ -32,8 +32,8 @@ use crate::{Revision, StoreError};
 
 pub use read::BackupReader;
 pub use restore::{
-    REVISIONS_SKIPPED_ON_RESTORE, RestoreError, Restored, check_data_dir_is_empty, first_revision,
-    restore,
+    CreatedStore, REVISIONS_SKIPPED_ON_RESTORE, RestoreError, Restored, StoreBuilder,
+    check_data_dir_is_empty, create, first_revision, restore,
 };
 pub use save::{BackupOptions, StoppedStore};
 pub(crate) use write::BackupWriter;

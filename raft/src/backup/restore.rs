@@ -1,4 +1,5 @@
-//! Restores a backup as the data directory of a new cluster's first and only member.
+//! Creates the data directory of a new cluster's first and only member, from a backup or from the
+//! caller's keys.
 //!
 //! The directory is built in a sibling staging directory, and renamed once the whole backup has
 //! been verified. A crash or a damaged backup therefore leaves the target unchanged.
@@ -9,9 +10,11 @@
 //! different change with the same revision.
 
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
@@ -23,6 +26,7 @@ use crate::consensus::type_config::{LogId, StoredMembership, Vote};
 use crate::datadir::{DataDir, MemberIdentity};
 use crate::limits::APPLY_BATCH_BYTES_MAX;
 use crate::platform::now_ms;
+use crate::storage::record::Record;
 use crate::storage::state::{AppliedState, StoreProgress};
 use crate::storage::{ColumnFamily, Db, IfMissing, WriteBatch, keys};
 use crate::{Bootstrap, Member, OpenError, Revision};
@@ -60,7 +64,7 @@ pub enum RestoreError {
     )]
     Occupied {
         /// The data directory.
-        path: std::path::PathBuf,
+        path: PathBuf,
         /// The cluster that the directory belongs to.
         cluster: String,
         /// The member that the directory belongs to.
@@ -108,21 +112,116 @@ pub fn check_data_dir_is_empty(data_dir: &Path) -> Result<(), RestoreError> {
 /// The directory is not empty, the backup is damaged, or the disk fails. The directory is unchanged
 /// then.
 pub fn restore<R: Read>(
-    backup: BackupReader<R>,
+    mut backup: BackupReader<R>,
     data_dir: &Path,
     member: Member,
     replaced: Revision,
 ) -> Result<Restored, RestoreError> {
+    let known = backup.header().revision.max(replaced);
+    let mut summary = None;
+    let created = create(data_dir, member, known, |store| {
+        store.time_ms = backup.header().time_ms;
+        while summary.is_none() {
+            match backup.next()? {
+                BackupPart::End(end) => summary = Some(end),
+                BackupPart::Records(rows) => rows.iter().try_for_each(|row| store.add(row))?,
+            }
+        }
+        Ok::<_, RestoreError>(())
+    })?;
+    Ok(Restored {
+        summary: summary.expect("the backup was read to its end"),
+        cluster: created.cluster,
+        node_id: created.node_id,
+        revision: created.revision,
+    })
+}
+
+/// The store that [`create`] has made.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CreatedStore {
+    /// The new cluster's id.
+    pub cluster: String,
+    /// The member's id.
+    pub node_id: u64,
+    /// The first revision of the new cluster.
+    pub revision: Revision,
+}
+
+/// Takes the keys of a new store, in any order.
+pub struct StoreBuilder {
+    batch: WriteBatch,
+    db: Arc<Db>,
+    path: PathBuf,
+    revision: Revision,
+    /// The clock with which the store begins.
+    time_ms: u64,
+}
+
+impl StoreBuilder {
+    /// The first revision of the store.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Adds a key that was last written at `revision`, which is not after the store's first one.
+    /// Each key is added once.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn put(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        revision: Revision,
+        ttl: Option<Duration>,
+    ) -> Result<(), RestoreError> {
+        assert!(revision <= self.revision, "a key is newer than its store");
+        let ttl_ms = ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
+        let record = Record {
+            create_revision: revision,
+            mod_revision: revision,
+            expires_at_ms: ttl_ms.map_or(0, |ttl_ms| self.time_ms.saturating_add(ttl_ms)),
+            value,
+        };
+        self.add(&BackupRecord { key, record })
+    }
+
+    fn add(&mut self, row: &BackupRecord) -> Result<(), RestoreError> {
+        put_record(&mut self.batch, row);
+        if self.batch.bytes() >= APPLY_BATCH_BYTES_MAX {
+            let full = std::mem::replace(&mut self.batch, self.db.batch());
+            write_batch(&self.db, full, &self.path)?;
+        }
+        Ok(())
+    }
+}
+
+/// Creates the data directory of a new cluster's only member, with the keys that `fill` adds.
+/// `known` is the newest revision that clients are known to have seen.
+///
+/// # Errors
+/// The directory is not empty, or `fill` or the disk fails. The directory is unchanged then.
+pub fn create<E: From<RestoreError>>(
+    data_dir: &Path,
+    member: Member,
+    known: Revision,
+    fill: impl FnOnce(&mut StoreBuilder) -> Result<(), E>,
+) -> Result<CreatedStore, E> {
     check_data_dir_is_empty(data_dir)?;
-    let staged = staging::sibling_path(data_dir, ".restoring")?;
-    remove_staging_dir(&staged)?;
-    let restored = build_data_dir(backup, &staged, member, replaced);
-    match restored {
-        Ok(restored) => {
+    let staged = staging::sibling_path(data_dir, ".restoring").map_err(RestoreError::from)?;
+    remove_staging_dir(&staged).map_err(RestoreError::from)?;
+    let build = || {
+        let (dir, mut store) = begin_data_dir(&staged, known)?;
+        fill(&mut store)?;
+        Ok(complete_data_dir(dir, store, member)?)
+    };
+    match build() {
+        Ok(created) => {
             fail_point!("restore-before-rename");
-            staging::rename(&staged, data_dir)?;
+            staging::rename(&staged, data_dir).map_err(RestoreError::from)?;
             fail_point!("restore-after-rename");
-            Ok(restored)
+            Ok(created)
         }
         Err(error) => {
             if let Err(cleanup_error) = staging::remove(&staged) {
@@ -147,38 +246,34 @@ fn remove_staging_dir(staged: &Path) -> Result<(), OpenError> {
     staging::remove(staged)
 }
 
-fn build_data_dir<R: Read>(
-    mut backup: BackupReader<R>,
-    staged: &Path,
-    member: Member,
-    replaced: Revision,
-) -> Result<Restored, RestoreError> {
-    let mut dir = DataDir::open(staged, None, &Bootstrap::NewCluster)?;
+fn begin_data_dir(staged: &Path, known: Revision) -> Result<(DataDir, StoreBuilder), RestoreError> {
+    let dir = DataDir::open(staged, None, &Bootstrap::NewCluster)?;
     let path = dir.database_path();
     let db = open_database(&path, IfMissing::Create)?;
-    let mut batch = db.batch();
-    let summary = loop {
-        match backup.next()? {
-            BackupPart::End(summary) => break summary,
-            BackupPart::Records(rows) => {
-                for row in rows {
-                    put_record(&mut batch, &row);
-                }
-                if batch.bytes() >= APPLY_BATCH_BYTES_MAX {
-                    let full = std::mem::replace(&mut batch, db.batch());
-                    write_batch(&db, full, &path)?;
-                }
-            }
-        }
+    let time_ms = now_ms();
+    let store = StoreBuilder {
+        batch: db.batch(),
+        db,
+        path,
+        revision: first_revision(known, time_ms),
+        time_ms,
     };
-    let revision = first_revision(summary.header.revision.max(replaced), now_ms());
-    put_raft_state(
-        &mut batch,
-        dir.member_identity(),
-        member,
+    Ok((dir, store))
+}
+
+fn complete_data_dir(
+    mut dir: DataDir,
+    store: StoreBuilder,
+    member: Member,
+) -> Result<CreatedStore, RestoreError> {
+    let StoreBuilder {
+        mut batch,
+        db,
+        path,
         revision,
-        summary.header.time_ms,
-    );
+        time_ms,
+    } = store;
+    put_raft_state(&mut batch, dir.member_identity(), member, revision, time_ms);
     fail_point!("restore-before-write");
     write_batch(&db, batch, &path)?;
     fail_point!("restore-before-sync");
@@ -187,8 +282,7 @@ fn build_data_dir<R: Read>(
     drop(db);
     fail_point!("restore-before-ready");
     dir.mark_database_complete()?;
-    Ok(Restored {
-        summary,
+    Ok(CreatedStore {
         cluster: dir.member_identity().cluster.clone(),
         node_id: dir.member_identity().node_id,
         revision,

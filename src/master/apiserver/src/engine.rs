@@ -75,7 +75,7 @@ pub(crate) use writable_part::WritablePart;
 
 /// The largest object that is stored, in bytes; upstream's store refuses larger requests
 /// (`--max-request-bytes`).
-pub(crate) const OBJECT_BYTES_MAX: usize = 1_572_864;
+pub const OBJECT_BYTES_MAX: usize = 1_572_864;
 /// The maximum total size of the warnings of one response.
 const WARNINGS_BYTES_MAX: usize = 4096;
 /// The maximum number of warnings of one response: some clients reject responses with over 100

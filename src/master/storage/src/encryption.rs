@@ -11,7 +11,7 @@ mod keyring;
 // Creates and rotates the keys, and re-encrypts Secrets.
 mod maintenance;
 mod observer;
-// Reads the objects of a snapshot or of a stopped store.
+// Reads the objects of a snapshot or of a stopped store, and encrypts those of an imported one.
 mod offline;
 // Reports how many Secrets each key encrypts, and deletes undecryptable ones on request.
 mod status;
@@ -34,7 +34,7 @@ use tokio::sync::{Notify, watch};
 use crate::keys;
 use keyring::{CurrentKeys, Keyring};
 use observer::DecryptingObserver;
-pub use offline::{ObjectDecoder, StoredObjectName, UnreadableKeys};
+pub use offline::{ObjectDecoder, ObjectEncoder, StoredObjectName, UnreadableKeys};
 pub use status::{EncryptionStatus, KeyStatus};
 
 /// The prefixes of the keys of encrypted objects. Objects of a resource that is added here are

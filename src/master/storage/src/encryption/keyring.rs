@@ -55,6 +55,18 @@ pub(super) struct StoredKey {
 }
 
 impl StoredKey {
+    pub(super) fn wrap(
+        key: &EncryptionKey,
+        created: Timestamp,
+        key_encryption_key: &WrappingKey,
+    ) -> Result<StoredKey, Error> {
+        Ok(StoredKey {
+            id: key.id().to_string(),
+            created,
+            encrypted: BASE64.encode(key_encryption_key.encrypt(PURPOSE, key.expose())?),
+        })
+    }
+
     pub(super) fn decrypt(
         &self,
         key_encryption_key: &WrappingKey,
@@ -101,12 +113,7 @@ impl Keyring {
     /// `key_encryption_key` encrypts the cluster's keys in the store. All masters derive it from
     /// the peer CA.
     pub(super) fn new(store: Arc<dyn Store>, key_encryption_key: WrappingKey) -> Keyring {
-        let record = KeysRecord {
-            version: VERSION,
-            keys: Vec::new(),
-            rewritten_at: None,
-            recovery_key: None,
-        };
+        let record = KeysRecord::new(Vec::new(), None);
         Keyring {
             store,
             key_encryption_key,
@@ -206,11 +213,7 @@ impl Keyring {
         key: &EncryptionKey,
         created: Timestamp,
     ) -> Result<StoredKey, Error> {
-        Ok(StoredKey {
-            id: key.id().to_string(),
-            created,
-            encrypted: BASE64.encode(self.key_encryption_key.encrypt(PURPOSE, key.expose())?),
-        })
+        StoredKey::wrap(key, created, &self.key_encryption_key)
     }
 
     /// Encrypts a key of the record again, with the key of the peer CA that issues now.
@@ -255,6 +258,15 @@ impl CurrentKeys {
 }
 
 impl KeysRecord {
+    pub(super) fn new(keys: Vec<StoredKey>, rewritten_at: Option<u64>) -> KeysRecord {
+        KeysRecord {
+            version: VERSION,
+            keys,
+            rewritten_at,
+            recovery_key: None,
+        }
+    }
+
     /// The value for the store.
     pub(super) fn encode(&self) -> Bytes {
         let json = serde_json::to_vec(self);

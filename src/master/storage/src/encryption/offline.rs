@@ -1,12 +1,15 @@
 //! [`ObjectDecoder`]: reads the objects of a snapshot or of a stopped store, without an API server.
+//! [`ObjectEncoder`] encrypts those of a store that is being created.
 
 use std::fmt;
 
+use bytes::Bytes;
 use kontiki_json::Value;
 use kontiki_pki::EncryptionKey;
+use kontiki_raft::Revision;
 
 use super::keyring;
-use super::value::{self, DecryptError, EncryptedValue};
+use super::value::{self, DataKey, DecryptError, EncryptedValue};
 use crate::{keys, stored};
 
 /// The resource, namespace and name of a stored object.
@@ -86,10 +89,10 @@ impl ObjectDecoder {
         let json = stored::json(decrypted.as_deref().unwrap_or(value)).ok()?;
         // `try_parse` does not look into nested objects.
         serde_json::from_slice::<serde::de::IgnoredAny>(json).ok()?;
-        stored::try_parse(&bytes::Bytes::copy_from_slice(json)).ok()
+        stored::try_parse(&Bytes::copy_from_slice(json)).ok()
     }
 
-    fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<bytes::Bytes, DecryptError> {
+    fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<Bytes, DecryptError> {
         let value = EncryptedValue::parse(value)?;
         let id = value.cluster_key_id();
         let key = self.keys.iter().flatten().find(|key| key.id() == id);
@@ -103,5 +106,50 @@ impl ObjectDecoder {
     /// The state has encryption keys that could not be read.
     pub fn finish(self) -> Result<(), UnreadableKeys> {
         self.keys.map(drop)
+    }
+}
+
+/// Encrypts the objects of a store that is being created, with the first key of its cluster.
+pub struct ObjectEncoder {
+    stored_key: keyring::StoredKey,
+    data_key: DataKey,
+}
+
+impl ObjectEncoder {
+    /// Generates the key for the cluster with this peer CA.
+    ///
+    /// # Errors
+    /// The text is not a private key, or the system's random number generator fails.
+    pub fn new(peer_ca_keys_pem: &[String]) -> Result<ObjectEncoder, kontiki_pki::Error> {
+        let key = EncryptionKey::generate()?;
+        let wrapping = keyring::key_encryption_key(peer_ca_keys_pem)?;
+        Ok(ObjectEncoder {
+            stored_key: keyring::StoredKey::wrap(&key, jiff::Timestamp::now(), &wrapping)?,
+            data_key: DataKey::generate(&key)?,
+        })
+    }
+
+    /// The value under which an encoded object is stored.
+    ///
+    /// # Errors
+    /// The system's random number generator fails.
+    pub fn encrypt_if_needed(
+        &self,
+        key: &[u8],
+        object: Bytes,
+    ) -> Result<Bytes, kontiki_pki::Error> {
+        if !super::has_encrypted_prefix(key) {
+            return Ok(object);
+        }
+        let encrypted = self.data_key.encrypt(key, &object)?;
+        Ok(encrypted.expect("no store has 2^32 objects"))
+    }
+
+    /// The key and the value of the record with the cluster's key, for a store that begins at this
+    /// revision.
+    pub fn keys_record(&self, revision: Revision) -> (Bytes, Bytes) {
+        let record = keyring::KeysRecord::new(vec![self.stored_key.clone()], Some(revision.0));
+        let key = Bytes::from_static(keys::ENCRYPTION_KEYS_RECORD);
+        (key, record.encode())
     }
 }
