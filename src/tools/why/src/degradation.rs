@@ -10,6 +10,7 @@ mod readiness;
 mod regression;
 pub(crate) mod schedules;
 pub(crate) mod shifts;
+mod space;
 mod stale;
 pub(crate) mod traffic;
 mod versions;
@@ -23,6 +24,7 @@ use kontiki_kubelet::load::{NODE_LOAD_PATH, NodeLoad, PodLoad};
 use kontiki_model::core_v1::DNSPolicy;
 use kontiki_networkpolicy::verdict::ConnectionSource;
 use kontiki_reconcile::views::ServiceView;
+use serde::de::DeserializeOwned;
 
 use crate::inquiry::{ChainLink, Finding, Inquiry, Outcome, RunningPod, Symptom, Trouble, Verdict};
 use crate::objects::{Object, Pod, labels_text};
@@ -50,6 +52,8 @@ enum Rank {
     Load,
     Dependency,
     Readiness,
+    /// A full volume.
+    Space,
     Stale,
     Autoscaler,
     /// A Job is expected to use what it may.
@@ -150,6 +154,7 @@ async fn measure<'a>(
 async fn judge_loads(inquiry: &mut Inquiry, pods: &[RunningPod], is_slow: bool) -> Vec<Candidate> {
     let mut found = Vec::new();
     let mut noted_groups = BTreeSet::new();
+    let mut summaries = space::Summaries::default();
     for (running, load) in measure(inquiry, pods).await {
         let pod = &running.pod;
         let is_job = pod.metadata.controller().is_some_and(|o| o.kind == "Job");
@@ -191,6 +196,9 @@ async fn judge_loads(inquiry: &mut Inquiry, pods: &[RunningPod], is_slow: bool) 
                 finding,
                 Rank::Readiness,
             ));
+        }
+        if let Some(finding) = summaries.explain(inquiry, pod).await {
+            found.push(Candidate::new(running.chain.clone(), finding, Rank::Space));
         }
         if !notes.is_empty()
             && noted_groups.len() < FURTHER_FINDINGS_MAX
@@ -435,15 +443,23 @@ async fn judge_dependencies(
     (found, all)
 }
 
+/// Without an answer, a note says that `what` was not checked.
+async fn ask_kubelet<T: DeserializeOwned>(
+    inquiry: &mut Inquiry,
+    node: &str,
+    path: &str,
+    what: &str,
+) -> Option<T> {
+    let body = inquiry.client.api().get_from_kubelet(node, path).await;
+    let answer = body.map_err(|e| e.to_string());
+    let answer = answer.and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
+    answer
+        .map_err(|why| inquiry.note_unchecked(what, &why))
+        .ok()
+}
+
 async fn node_load(inquiry: &mut Inquiry, node: &str, what: &str) -> Option<NodeLoad> {
-    let body = inquiry
-        .client
-        .api()
-        .get_from_kubelet(node, NODE_LOAD_PATH)
-        .await;
-    let load = body.map_err(|e| e.to_string());
-    let load = load.and_then(|body| serde_json::from_slice(&body).map_err(|e| e.to_string()));
-    load.map_err(|why| inquiry.note_unchecked(what, &why)).ok()
+    ask_kubelet(inquiry, node, NODE_LOAD_PATH, what).await
 }
 
 pub(crate) async fn explain_node(inquiry: &mut Inquiry, name: &str) -> Outcome {
@@ -537,7 +553,10 @@ async fn candidates(inquiry: &mut Inquiry, outcome: &Outcome) -> (Vec<Candidate>
 fn explains(rank: Rank, symptom: Option<Symptom>) -> bool {
     match symptom {
         None => true,
-        Some(Symptom::Slowness) => !matches!(rank, Rank::Stale | Rank::Risk | Rank::LoadOfJob),
+        Some(Symptom::Slowness) => !matches!(
+            rank,
+            Rank::Space | Rank::Stale | Rank::Risk | Rank::LoadOfJob
+        ),
         Some(Symptom::Errors) => !matches!(rank, Rank::Risk | Rank::LoadOfJob),
     }
 }

@@ -23,7 +23,7 @@ const READY_TIME: SignedDuration = SignedDuration::from_secs(2);
 /// The first pod of a rollout follows its change within this time.
 const FIRST_POD_TIME: SignedDuration = SignedDuration::from_secs(45);
 /// A file in a volume follows its ConfigMap or Secret within this time.
-const VOLUME_TIME: SignedDuration = SignedDuration::from_secs(75);
+const VOLUME_TIME: SignedDuration = SignedDuration::from_secs(90);
 /// Any other change takes effect within this time.
 const EFFECT_TIME: SignedDuration = SignedDuration::from_secs(5);
 const TICK: SignedDuration = SignedDuration::from_micros(1);

@@ -198,7 +198,8 @@ fn slowness(slots: &[TrafficSlot], level: (u64, u64, u64)) -> Option<Incident> {
     let finding = Finding::unknown(message)
         .slow()
         .with_symptom(Symptom::Slowness);
-    let last_good = before.map(|(slot, ..)| slot);
+    let turning = turning_slot(bad, |s| s.requests() - s.slower_than(latency_ms));
+    let last_good = before.map(|(slot, ..)| turning.unwrap_or(slot));
     Some(incident(
         finding.with_remedy(SLOW_REMEDY),
         (bad, count),
@@ -222,7 +223,7 @@ fn errors(slots: &[TrafficSlot]) -> Option<Incident> {
     );
     let finding = Finding::unknown(message).with_symptom(Symptom::Errors);
     let count_good = |s: &TrafficSlot| s.requests().saturating_sub(s.errors.into());
-    let last_good = good.first().or_else(|| turning_slot(bad, count_good));
+    let last_good = turning_slot(bad, count_good).or(good.first());
     let finding = finding.with_remedy("Check the logs of its pods.");
     Some(incident(finding, (bad, count), last_good, true))
 }

@@ -241,3 +241,64 @@ async fn a_limit_that_the_template_lacks_is_traced_to_its_limit_range() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn good_requests_in_the_first_bad_slot_clear_an_earlier_rollout() {
+    let shop = Shop::new(reads_settings());
+    let mut rollout = shop.change(
+        5,
+        "Deployment/web",
+        &format!("{CONTAINER}.args"),
+        ["a".into(), "b".into()],
+    );
+    rollout.time -= jiff::SignedDuration::from_secs(15);
+    shop.api.record(rollout);
+    shop.record(5, "ConfigMap/settings", "data.MODE", ["a", "b"]);
+    shop.record(5, "Deployment/web", RESTART, ["a", "b"]);
+    let mut traffic = vec![slot(10, 2000, 0), slot(308, 2000, 0), slot(323, 20, 0)];
+    set_traffic(&shop, 200, traffic.clone());
+    shop.expect("deploy/web", Unknown, &["may be the cause"])
+        .await;
+    traffic.push(slot(308, 20, 0));
+    set_traffic(&shop, 200, traffic);
+    shop.expect("deploy/web", Cause, &["when alice changed the key MODE"])
+        .await;
+}
+
+#[tokio::test]
+async fn a_volume_is_full_only_if_its_size_is_enforced() {
+    let shop = Shop::new(json!({"volumeMounts": [{"name": "v", "mountPath": "/data"}]}));
+    shop.put(
+        known::persistentvolumeclaims(),
+        "data",
+        json!({"status": {"phase": "Bound"}}),
+    );
+    shop.edit(known::pods(), "web-1", |pod| {
+        pod["spec"]["volumes"] =
+            json!([{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}]);
+    });
+    shop.expect(
+        "deploy/web",
+        NoFault,
+        &["not checked: whether volumes are full"],
+    )
+    .await;
+    let pod = shop
+        .api
+        .object(known::pods(), "default", "web-1")
+        .expect("it exists");
+    for (used_mib, free_mib, verdict, text) in [
+        (8, 0, Cause, "the claim data is full, with 8 MiB of 8 MiB"),
+        (7, 1, NoFault, ""),
+        (9, 0, NoFault, ""),
+    ] {
+        let [used, free, all] = [used_mib, free_mib, 8].map(|mib: u64| mib << 20);
+        let usage =
+            json!({"name": "v", "usedBytes": used, "availableBytes": free, "capacityBytes": all});
+        let pods = json!([{"podRef": {"uid": pod["metadata"]["uid"]}, "volume": [usage]}]);
+        shop.answer("/stats/summary", &json!({"pods": pods}));
+        for object in ["deploy/web", "pvc/data"] {
+            shop.expect(object, verdict, &[text]).await;
+        }
+    }
+}
