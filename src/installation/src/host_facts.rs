@@ -36,6 +36,8 @@ pub async fn read(pod_bridge: &str) -> HostFacts {
         pod_bridge,
         kontiki_network::VXLAN_LINK,
         kontiki_network::WIREGUARD_LINK,
+        kontiki_network::FLANNEL_LINKS[0],
+        kontiki_network::FLANNEL_LINKS[1],
         kontiki_proxy::SERVICE_INTERFACE,
         "lo",
     ];

@@ -5,7 +5,8 @@
 //! `spec.podCIDR`, it sets up forwarding and masquerading, routes to all other nodes, directly or
 //! through VXLAN or WireGuard (`network.mode`), and finally the CNI configuration, which the
 //! container runtime waits for. `paths.rs` and `plan.rs` decide, `routing_state.rs` changes the
-//! kernel. Each address family has its own plan; they share the bridge and the tunnel link.
+//! kernel. Each address family has its own plan; they share the bridge and the tunnel link. Nodes
+//! that still run flannel are reached as flannel reaches them (`flannel.rs`).
 //!
 //! Invariants: controllers allocate the pod range; until then the network is not ready, with a
 //! reason. Everything stays in the kernel when the process stops, and the next one adopts it; only
@@ -19,6 +20,7 @@ mod bridge_ports;
 pub mod cni;
 mod config;
 mod error;
+mod flannel;
 pub mod host_firewall;
 // Creates the pod bridge and the tunnel link.
 mod links;
@@ -42,6 +44,7 @@ mod wireguard_key;
 pub use cni::CniError;
 pub use config::{NetworkConfig, NodeIpAndCidrs};
 pub use error::NetworkError;
+pub use flannel::FLANNEL_LINKS;
 pub use pod_network::{NetworkStatus, PARTITIONED_CONDITION, PodNetwork, cleanup};
 pub use preflight::pod_mtu_bytes;
 pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};

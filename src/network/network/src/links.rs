@@ -9,6 +9,7 @@ use kontiki_host::sysctl::{self, SysctlError};
 use kontiki_host::{HostNetwork, Sysctls, Vxlan, WireGuard, WireGuardPublicKey};
 
 use crate::error::NetworkError;
+use crate::flannel::FLANNEL_LINKS;
 use crate::routing_state::{VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 
@@ -89,6 +90,7 @@ pub(crate) async fn set_up(
         let is_stale = match &*link {
             _ if IpFamily::V6.link_local().contains(&address) => false,
             VXLAN_LINK | WIREGUARD_LINK => sources.get(family) != Some(address),
+            name if FLANNEL_LINKS.contains(&name) => sources.get(family) != Some(address),
             name => name == bridge && !range.contains(&address.addr()),
         };
         if is_stale {
@@ -96,6 +98,21 @@ pub(crate) async fn set_up(
         }
     }
     Ok(public_key)
+}
+
+/// Sets up the link to the nodes that run flannel, for the family of this pod range.
+pub(crate) async fn set_up_flannel(
+    host: &HostNetwork,
+    link: &Vxlan,
+    pod_cidr: IpNet,
+) -> Result<(), NetworkError> {
+    host.vxlans.ensure_vxlan(link).await?;
+    match pod_cidr.family() {
+        IpFamily::V4 => configure_ipv4_tunnel(&*host.sysctls, &link.name)?,
+        IpFamily::V6 => sysctl::enable_ipv6(&*host.sysctls, &link.name)?,
+    }
+    let source = IpNet::from(vxlan_link_address(pod_cidr));
+    Ok(host.links.ensure_address(&link.name, source).await?)
 }
 
 /// Whether another program has turned off a sysctl without which pods have no network, or no
@@ -130,11 +147,15 @@ fn enable_ipv4_forwarding(
     // would send an ICMP redirect, and following that would bypass the Service.
     set("all", "send_redirects", "0")?;
     set(bridge, "send_redirects", "0")?;
-    if let Some(tunnel) = tunnel {
-        set(tunnel, "send_redirects", "0")?;
-        set(tunnel, "rp_filter", REVERSE_PATH_LOOSE)?;
-    }
-    Ok(())
+    tunnel.map_or(Ok(()), |link| configure_ipv4_tunnel(sysctls, link))
+}
+
+fn configure_ipv4_tunnel(sysctls: &dyn Sysctls, link: &str) -> Result<(), SysctlError> {
+    sysctls.set(&format!("net/ipv4/conf/{link}/send_redirects"), "0")?;
+    sysctls.set(
+        &format!("net/ipv4/conf/{link}/rp_filter"),
+        REVERSE_PATH_LOOSE,
+    )
 }
 
 fn enable_ipv6_forwarding(

@@ -13,6 +13,7 @@ use kontiki_json::Value;
 use kontiki_reconcile::sites::{EXTERNAL_ADDRESS_ANNOTATION, Location, SITE_ANNOTATION};
 use kontiki_reconcile::views::PeerNodeView;
 
+use crate::flannel::{self, FlannelLease};
 use crate::site_policy::{SITE_POLICY_ANNOTATION, SitePolicy};
 use crate::underlay::mtu_bytes_min;
 use crate::wireguard_key;
@@ -47,6 +48,7 @@ pub(crate) struct NetworkNode {
     /// `wireguard`.
     pub(crate) wireguard_key: Option<WireGuardPublicKey>,
     pub(crate) site_policy: SitePolicy,
+    pub(crate) flannel_lease: Option<FlannelLease>,
 }
 
 /// Whether this node and `other` are equal in all fields that the pod network uses.
@@ -65,6 +67,7 @@ pub(crate) fn has_same_network_fields(node: &PeerNodeView, other: &PeerNodeView)
             EXTERNAL_ADDRESS_ANNOTATION,
         ]
         .iter()
+        .chain(&flannel::ANNOTATIONS)
         .all(|a| annotations.get(*a) == other_annotations.get(*a))
 }
 
@@ -100,16 +103,26 @@ pub(crate) fn network_node(
         wireguard_key: annotation(WIREGUARD_KEY_ANNOTATION)
             .and_then(|key| wireguard_key::parse_public(key)),
         site_policy: site_policy(node),
+        flannel_lease: flannel_lease(node, family),
     })
+}
+
+fn has_mode(node: &PeerNodeView) -> bool {
+    node.metadata.annotations.contains_key(MODE_ANNOTATION)
+}
+
+pub(crate) fn flannel_lease(node: &PeerNodeView, family: IpFamily) -> Option<FlannelLease> {
+    FlannelLease::read(&node.metadata.annotations, has_mode(node), family)
 }
 
 pub(crate) fn site_policy(node: &PeerNodeView) -> SitePolicy {
     let annotations = &node.metadata.annotations;
     let annotation = annotations.get(SITE_POLICY_ANNOTATION).map(String::as_str);
-    SitePolicy::published(annotation, annotations.contains_key(MODE_ANNOTATION))
+    SitePolicy::published(annotation, has_mode(node))
 }
 
-/// The patch for the annotations of this node; `None` if they are up to date.
+/// The patch for the annotations of this node; `None` if they are up to date. Without
+/// `flannel_leases`, those of flannel stay as they are.
 pub(crate) fn annotation_patch(
     node: &PeerNodeView,
     location: &Location,
@@ -117,7 +130,11 @@ pub(crate) fn annotation_patch(
     mtu_bytes: u32,
     key: Option<WireGuardPublicKey>,
     site_policy: SitePolicy,
+    flannel_leases: Option<&[FlannelLease]>,
 ) -> Option<Value> {
+    let of_flannel = flannel_leases.map_or_default(|leases| {
+        flannel::annotations(&node.metadata.annotations, has_mode(node), leases)
+    });
     let desired = [
         (SITE_POLICY_ANNOTATION, Some(site_policy.name().to_owned())),
         (MODE_ANNOTATION, Some(mode.to_string())),
@@ -130,6 +147,7 @@ pub(crate) fn annotation_patch(
     let changes: BTreeMap<&str, Option<String>> = desired
         .into_iter()
         .chain(location.annotations())
+        .chain(of_flannel)
         .filter(|(name, value)| node.metadata.annotations.get(*name) != value.as_ref())
         .collect();
     (!changes.is_empty()).then(|| model!(core_v1::Node, {"metadata": {"annotations": changes}}))
@@ -175,7 +193,8 @@ mod tests {
                 NetworkMode::HostGw,
                 1500,
                 None,
-                m.site_policy
+                m.site_policy,
+                Some(&[])
             ),
             None
         );
@@ -187,7 +206,8 @@ mod tests {
                 NetworkMode::HostGw,
                 1450,
                 None,
-                m.site_policy
+                m.site_policy,
+                Some(&[])
             ),
             Some(patch)
         );

@@ -2,6 +2,8 @@
 //! the list of all nodes. The underlay is the host's link that carries the traffic between nodes.
 //! No I/O.
 
+mod flannel_peers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -11,6 +13,7 @@ use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::{KernelRoute, Mac, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
 use kontiki_reconcile::sites::{self, Location};
 
+use crate::flannel::FlannelLease;
 use crate::mode::NodeTransport;
 use crate::node_view::NetworkNode;
 use crate::paths::{Path, Paths};
@@ -91,6 +94,12 @@ pub(crate) struct NetworkPlan {
     encrypted_nodes: BTreeSet<IpAddr>,
     /// The nodes of other sites that are reached through VXLAN.
     pub(crate) unencrypted_peers: BTreeSet<String>,
+    /// The lease that this node publishes while it has peers that run flannel.
+    pub(crate) flannel_lease: Option<FlannelLease>,
+    /// The VXLAN link to those peers, if they use one.
+    pub(crate) flannel_link: Option<Vxlan>,
+    /// The addresses that may send packets to that link.
+    pub(crate) flannel_senders: BTreeSet<IpAddr>,
     /// Nodes whose pods cannot be reached, by name.
     pub(crate) excluded_nodes: BTreeMap<String, ExclusionReason>,
 }
@@ -120,12 +129,26 @@ pub(crate) enum ExclusionReason {
     Unencrypted { is_local: bool },
     /// Neither node has a public address, nor has a third.
     NoRelay,
+    /// The node runs flannel in a way that this node cannot match.
+    Flannel(FlannelMismatch),
     /// The two nodes have no common transport.
     NoTransport {
         address: IpAddr,
         mode: NetworkMode,
         local: NetworkMode,
     },
+}
+
+/// Why the pods of a node that runs flannel cannot be reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FlannelMismatch {
+    Backend,
+    /// This node sends nothing in clear.
+    Encryption,
+    /// Its backend is `host-gw`, and it is on another link.
+    OtherLink,
+    /// An older node has another backend or VNI, or the same MAC address.
+    OlderNode,
 }
 
 impl ExclusionReason {
@@ -175,6 +198,15 @@ impl fmt::Display for ExclusionReason {
             ExclusionReason::NoRelay => f.write_str(
                 "it is in another site, and no node has a public address; set node.externalIP on a node that both can reach at UDP port 8473",
             ),
+            ExclusionReason::Flannel(mismatch) => {
+                let how = match mismatch {
+                    FlannelMismatch::Backend => "with another backend than vxlan or host-gw, or has invalid annotations",
+                    FlannelMismatch::Encryption => "and this node's mode is wireguard",
+                    FlannelMismatch::OtherLink => "with the backend host-gw on another link",
+                    FlannelMismatch::OlderNode => "with annotations that conflict with those of an older node",
+                };
+                write!(f, "it runs flannel {how}; convert it to Kontiki")
+            }
             ExclusionReason::NoTransport {
                 address,
                 mode,
@@ -306,6 +338,9 @@ pub(crate) fn plan(
         unencapsulated_node_ips: BTreeSet::new(),
         encrypted_nodes: BTreeSet::new(),
         unencrypted_peers: BTreeSet::new(),
+        flannel_lease: None,
+        flannel_link: None,
+        flannel_senders: BTreeSet::new(),
         excluded_nodes: excluded,
     };
     network_plan
@@ -326,6 +361,7 @@ pub(crate) fn plan(
             table: POD_TO_NODE_ROUTE_TABLE,
         });
     }
+    let nodes = network_plan.add_flannel_peers(local, nodes, &paths);
     // A newer Node with the address of an older one has replaced it, so WireGuard has to assign
     // that address to the newer one.
     for other in nodes

@@ -23,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use crate::cni::{self, CniConfig};
 use crate::config::{NetworkConfig, NodeIpAndCidrs};
 use crate::error::NetworkError;
+use crate::flannel::{self, FLANNEL_LINKS, FlannelLease};
 use crate::links::TunnelLink;
 use crate::node_view::{self, NetworkNode};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
@@ -310,13 +311,14 @@ impl PodNetworkReconciler {
         underlays.retain(|u| pod_cidr.has_family(u.address.family()));
         let published = node_view::site_policy(&node);
         let policy = SitePolicy::own(config.allows_unencrypted_sites, published);
+        let serves_flannel = !self.has_running_flannel(&node).await?;
         let mut plans = Vec::new();
         for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays)
         {
             plans.push((
                 family,
                 range,
-                self.plan(family, range, underlay, mtu_bytes, policy)
+                self.plan(family, range, underlay, mtu_bytes, policy, serves_flannel)
                     .await?,
             ));
         }
@@ -346,8 +348,20 @@ impl PodNetworkReconciler {
         if let Err(e) = &restored {
             tracing::warn!(error = error_chain(e), "running pods may have no network");
         }
+        let mut flannel_links = Vec::new();
+        let mut flannel_result = Ok(());
+        for (family, range, plan) in &plans {
+            if let Some(link) = &plan.flannel_link {
+                // The pods of this node and those of Kontiki's other nodes do not depend on it.
+                flannel_result =
+                    flannel_result.and(links::set_up_flannel(&self.host, link, *range).await);
+                flannel_links.push(flannel::link_name(family.family()));
+            }
+        }
+        let leases = Vec::from_iter(plans.iter().filter_map(|(.., plan)| plan.flannel_lease));
         let mut watched = Vec::new();
         let names = [&*config.bridge, VXLAN_LINK, WIREGUARD_LINK].into_iter();
+        let names = names.chain(flannel_links.iter().copied());
         for name in names
             .chain(underlays.iter().map(|underlay| &*underlay.link))
             .collect::<Vec<_>>()
@@ -379,9 +393,14 @@ impl PodNetworkReconciler {
                         )
                     )
                 };
+                // flannel gives the packets of its pods the address of their node.
+                let runs_flannel = |node: &PeerNodeView| {
+                    let lease = node_view::flannel_lease(node, family.family());
+                    serves_flannel && lease.is_some_and(|lease| lease.runs_flannel)
+                };
                 nodes
                     .iter()
-                    .filter(|node| !is_in_other_site(&node.metadata.name))
+                    .filter(|node| !is_in_other_site(&node.metadata.name) && !runs_flannel(node))
                     .flat_map(|node| node.addresses(family.family()).chain(external(node)))
                     .collect()
             });
@@ -391,14 +410,21 @@ impl PodNetworkReconciler {
                 range,
                 &plan.unencapsulated_node_ips,
                 peers.as_ref(),
+                &plan.flannel_senders,
             );
+            // Without peers the table no longer guards the port of that link.
+            if plan.flannel_link.is_none() {
+                let link = flannel::link_name(family.family());
+                self.host.links.remove_link(link).await?;
+            }
             self.ensure_masquerade_table(family.family(), commands)
                 .await?;
             routing.extend(plan.routing);
             let nodes = plan.excluded_nodes.into_iter();
             excluded.extend(nodes.map(|(node, reason)| ((node, family.family()), reason)));
         }
-        let connected = routing_state::reconcile(&self.host, families, &routing).await;
+        let routed = routing_state::reconcile(&self.host, families, &routing).await;
+        let connected = flannel_result.and(routed.map_err(NetworkError::from));
         let network = CniConfig {
             plugins: config.cni_plugins,
             service_cidrs: config.service_cidrs(),
@@ -415,10 +441,21 @@ impl PodNetworkReconciler {
         if let Err(e) = &connected {
             tracing::warn!(error = error_chain(e), "not all nodes can be reached");
         }
+        let leases = serves_flannel.then_some(&*leases);
         let annotated = self
-            .annotate_node(&node, mtu_bytes, public_key, policy)
+            .annotate_node(&node, mtu_bytes, public_key, policy, leases)
             .await;
         Ok(connected.is_ok() && restored.is_ok() && annotated)
+    }
+
+    /// Whether flannel runs on this machine too, as when its DaemonSet is installed before
+    /// `network.cni` changes. It then keeps its port and its annotations.
+    async fn has_running_flannel(&self, node: &PeerNodeView) -> Result<bool, NetworkError> {
+        let lease = node_view::flannel_lease(node, self.config.families.primary().family());
+        Ok(match lease.and_then(|lease| lease.link_of_flannel()) {
+            Some(link) => self.host.links.link(&link).await?.is_some(),
+            None => false,
+        })
     }
 
     /// Computes the plan of a family, without changes.
@@ -429,6 +466,7 @@ impl PodNetworkReconciler {
         underlay: &Underlay,
         mtu_bytes: u32,
         site_policy: SitePolicy,
+        serves_flannel: bool,
     ) -> Result<NetworkPlan, NetworkError> {
         let config = &self.config;
         let routes = self.host.links.routes(family.family()).await?;
@@ -447,7 +485,10 @@ impl PodNetworkReconciler {
         let nodes = nodes
             .iter()
             .filter_map(|n| node_view::network_node(n, family.family(), tunnel_family));
-        let nodes: Vec<NetworkNode> = nodes.collect();
+        let mut nodes: Vec<NetworkNode> = nodes.collect();
+        if !serves_flannel {
+            nodes.iter_mut().for_each(|node| node.flannel_lease = None);
+        }
         let local = LocalNode {
             name: &config.node_name,
             pod_cidr,
@@ -533,13 +574,14 @@ impl PodNetworkReconciler {
         self.excluded_nodes = excluded;
     }
 
-    /// Publishes location, mode, MTU and public key of this node. Returns false on failure.
+    /// Publishes location, mode, MTU, public key and leases of this node. Returns false on failure.
     async fn annotate_node(
         &self,
         node: &PeerNodeView,
         mtu_bytes: u32,
         key: Option<WireGuardPublicKey>,
         site_policy: SitePolicy,
+        flannel_leases: Option<&[FlannelLease]>,
     ) -> bool {
         let Some(patch) = node_view::annotation_patch(
             node,
@@ -548,6 +590,7 @@ impl PodNetworkReconciler {
             mtu_bytes,
             key,
             site_policy,
+            flannel_leases,
         ) else {
             return true;
         };
@@ -582,7 +625,10 @@ pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), N
     tables = tables.and(host.nft.delete_tables(&[&v4, &v6]).await);
     // A kernel without bridge tables refuses this.
     drop(host.nft.delete_tables(&[crate::source_filter::TABLE]).await);
-    let vxlan = host.links.remove_link(VXLAN_LINK).await;
+    let mut vxlan = host.links.remove_link(VXLAN_LINK).await;
+    for link in FLANNEL_LINKS {
+        vxlan = vxlan.and(host.links.remove_link(link).await);
+    }
     let wireguard = host.links.remove_link(WIREGUARD_LINK).await;
     let key = wireguard_key::remove(&config.wireguard_key_file);
     let bridge = host.links.remove_link(&config.bridge).await;

@@ -7,6 +7,7 @@ use kontiki_host::{HostNetwork, KernelRoute, Links, RouteKind, WireGuardPrivateK
 
 use crate::config::NetworkConfig;
 use crate::error::NetworkError;
+use crate::flannel::FLANNEL_LINKS;
 use crate::routing_state::{KONTIKI_ROUTE_PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 use crate::wireguard_key;
@@ -61,6 +62,7 @@ pub(crate) fn check_no_foreign_routes(
             && r.protocol != KONTIKI_ROUTE_PROTOCOL
             && cluster.contains(&r.destination)
             && ![bridge, VXLAN_LINK, WIREGUARD_LINK].contains(&&*r.link)
+            && !FLANNEL_LINKS.contains(&&*r.link)
     });
     match foreign {
         None => Ok(()),

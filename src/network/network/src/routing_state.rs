@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use kontiki_base::{DualStack, IpFamily, error_chain};
+use kontiki_base::{DualStack, HasIpFamily, IpFamily, error_chain};
 use kontiki_host::{
     HostNetwork, KernelRoute, LinkError, Mac, RoutingRule, WireGuardPeer, WireGuardPublicKey,
 };
+
+use crate::flannel;
 
 /// The VXLAN link to other nodes.
 pub const VXLAN_LINK: &str = "kontiki-vxlan";
@@ -34,6 +36,9 @@ pub(crate) struct RoutingState {
     pub(crate) fdb: BTreeMap<Mac, IpAddr>,
     /// The MAC addresses of next hops on the VXLAN link.
     pub(crate) neighbours: BTreeMap<IpAddr, Mac>,
+    /// Like `fdb` and `neighbours`, for each family's link to the nodes that run flannel.
+    pub(crate) flannel_fdb: BTreeMap<(IpFamily, Mac), IpAddr>,
+    pub(crate) flannel_neighbours: BTreeMap<IpAddr, Mac>,
     /// The peers of the WireGuard link.
     pub(crate) peers: BTreeMap<WireGuardPublicKey, WireGuardPeer>,
 }
@@ -43,6 +48,8 @@ pub(crate) struct RoutingState {
 pub(crate) enum RoutingChange {
     SetFdbEntry(Mac, IpAddr),
     AddNeighbour(IpAddr, Mac),
+    SetFlannelFdbEntry((IpFamily, Mac), IpAddr),
+    AddFlannelNeighbour(IpAddr, Mac),
     SetPeer(WireGuardPublicKey, WireGuardPeer),
     SetRoute(KernelRoute),
     AddRule(RoutingRule),
@@ -50,6 +57,8 @@ pub(crate) enum RoutingChange {
     RemoveRoute(KernelRoute),
     RemoveNeighbour(IpAddr),
     RemoveFdbEntry(Mac),
+    RemoveFlannelNeighbour(IpAddr),
+    RemoveFlannelFdbEntry((IpFamily, Mac)),
     RemovePeer(WireGuardPublicKey),
 }
 
@@ -86,6 +95,8 @@ impl RoutingState {
         self.rules.extend(other.rules);
         self.fdb.extend(other.fdb);
         self.neighbours.extend(other.neighbours);
+        self.flannel_fdb.extend(other.flannel_fdb);
+        self.flannel_neighbours.extend(other.flannel_neighbours);
         for (key, peer) in other.peers {
             let merged = self.peers.entry(key).or_default();
             merged.endpoint = peer.endpoint;
@@ -121,6 +132,21 @@ impl RoutingState {
         Ok(state)
     }
 
+    /// Adds the entries of the link to the nodes that run flannel.
+    async fn read_flannel(
+        &mut self,
+        host: &HostNetwork,
+        family: IpFamily,
+    ) -> Result<(), LinkError> {
+        let link = flannel::link_name(family);
+        let fdb = host.vxlans.fdb_entries(link).await?.into_iter();
+        self.flannel_fdb
+            .extend(fdb.map(|(mac, to)| ((family, mac), to)));
+        self.flannel_neighbours
+            .extend(host.vxlans.neighbours(link, family).await?);
+        Ok(())
+    }
+
     /// The changes to the desired state. Neighbours, FDB entries and peers are added before the
     /// routes that use them, and removed after them.
     pub(crate) fn changes_to(&self, desired: &RoutingState) -> Vec<RoutingChange> {
@@ -129,6 +155,10 @@ impl RoutingState {
         changes.extend(forward.map(|(mac, to)| RoutingChange::SetFdbEntry(mac, to)));
         let neighbours = missing_or_changed(&desired.neighbours, &self.neighbours);
         changes.extend(neighbours.map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)));
+        let forward = missing_or_changed(&desired.flannel_fdb, &self.flannel_fdb);
+        changes.extend(forward.map(|(key, to)| RoutingChange::SetFlannelFdbEntry(key, to)));
+        let neighbours = missing_or_changed(&desired.flannel_neighbours, &self.flannel_neighbours);
+        changes.extend(neighbours.map(|(ip, mac)| RoutingChange::AddFlannelNeighbour(ip, mac)));
         let mut current_peers = self.peers.clone();
         for (key, peer) in &mut current_peers {
             // The kernel learns the endpoint of a peer behind a NAT from its packets.
@@ -149,6 +179,10 @@ impl RoutingState {
         let old = stale_keys(&self.neighbours, &desired.neighbours);
         changes.extend(old.map(RoutingChange::RemoveNeighbour));
         changes.extend(stale_keys(&self.fdb, &desired.fdb).map(RoutingChange::RemoveFdbEntry));
+        let old = stale_keys(&self.flannel_neighbours, &desired.flannel_neighbours);
+        changes.extend(old.map(RoutingChange::RemoveFlannelNeighbour));
+        let old = stale_keys(&self.flannel_fdb, &desired.flannel_fdb);
+        changes.extend(old.map(RoutingChange::RemoveFlannelFdbEntry));
         changes.extend(stale_keys(&self.peers, &desired.peers).map(RoutingChange::RemovePeer));
         changes
     }
@@ -167,6 +201,26 @@ async fn apply(host: &HostNetwork, change: &RoutingChange) -> Result<(), LinkErr
         RoutingChange::RemoveRoute(r) => links.remove_route(r).await,
         RoutingChange::RemoveNeighbour(ip) => vxlans.remove_neighbour(VXLAN_LINK, *ip).await,
         RoutingChange::RemoveFdbEntry(mac) => vxlans.remove_fdb_entry(VXLAN_LINK, *mac).await,
+        RoutingChange::SetFlannelFdbEntry((family, mac), to) => {
+            vxlans
+                .ensure_fdb_entry(flannel::link_name(*family), *mac, *to)
+                .await
+        }
+        RoutingChange::AddFlannelNeighbour(ip, mac) => {
+            vxlans
+                .ensure_neighbour(flannel::link_name(ip.family()), *ip, *mac)
+                .await
+        }
+        RoutingChange::RemoveFlannelNeighbour(ip) => {
+            vxlans
+                .remove_neighbour(flannel::link_name(ip.family()), *ip)
+                .await
+        }
+        RoutingChange::RemoveFlannelFdbEntry((family, mac)) => {
+            vxlans
+                .remove_fdb_entry(flannel::link_name(*family), *mac)
+                .await
+        }
         RoutingChange::SetPeer(key, peer) => {
             host.wireguards
                 .ensure_peer(WIREGUARD_LINK, *key, peer)
@@ -185,9 +239,14 @@ pub(crate) async fn reconcile(
     families: DualStack<IpFamily>,
     desired: &RoutingState,
 ) -> Result<(), LinkError> {
-    let changes = RoutingState::read(host, families)
-        .await?
-        .changes_to(desired);
+    let mut current = RoutingState::read(host, families).await?;
+    for family in families {
+        // A link without desired entries is removed as a whole.
+        if desired.flannel_fdb.keys().any(|(of, _)| *of == family) {
+            current.read_flannel(host, family).await?;
+        }
+    }
+    let changes = current.changes_to(desired);
     let mut result = Ok(());
     for change in &changes {
         if let Err(e) = apply(host, change).await {
@@ -226,6 +285,12 @@ mod tests {
             RoutingChange::RemoveRoute(r) => drop(state.routes.remove(&(r.table, r.destination))),
             RoutingChange::RemoveNeighbour(ip) => drop(state.neighbours.remove(&ip)),
             RoutingChange::RemoveFdbEntry(mac) => drop(state.fdb.remove(&mac)),
+            RoutingChange::SetFlannelFdbEntry(key, to) => drop(state.flannel_fdb.insert(key, to)),
+            RoutingChange::AddFlannelNeighbour(ip, mac) => {
+                state.flannel_neighbours.insert(ip, mac);
+            }
+            RoutingChange::RemoveFlannelNeighbour(ip) => drop(state.flannel_neighbours.remove(&ip)),
+            RoutingChange::RemoveFlannelFdbEntry(key) => drop(state.flannel_fdb.remove(&key)),
             RoutingChange::SetPeer(key, peer) => drop(state.peers.insert(key, peer)),
             RoutingChange::RemovePeer(key) => drop(state.peers.remove(&key)),
         }

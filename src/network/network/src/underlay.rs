@@ -11,7 +11,7 @@ use crate::error::NetworkError;
 use kontiki_config::NetworkMode;
 
 /// The bytes that a mode adds to each packet.
-fn overhead_bytes(mode: NetworkMode, tunnel_family: IpFamily) -> u32 {
+pub(crate) fn overhead_bytes(mode: NetworkMode, tunnel_family: IpFamily) -> u32 {
     let ip_and_udp = match tunnel_family {
         IpFamily::V4 => 28,
         IpFamily::V6 => 48,

@@ -23,11 +23,15 @@ pub(crate) fn cluster_nodes(count: u8) -> Vec<NetworkNode> {
         mtu_bytes: None,
         wireguard_key: None,
         site_policy: SitePolicy::Refused,
+        flannel_lease: None,
     };
     (1..=count).map(node).collect()
 }
 
-fn plan_in_mode(mode: NetworkMode, nodes: &[NetworkNode]) -> Result<NetworkPlan, ExclusionReason> {
+pub(super) fn plan_in_mode(
+    mode: NetworkMode,
+    nodes: &[NetworkNode],
+) -> Result<NetworkPlan, ExclusionReason> {
     plan_with_masters(mode, nodes, &[])
 }
 

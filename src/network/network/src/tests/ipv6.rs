@@ -16,7 +16,7 @@ use crate::tests::support::{
     node_config, run_cni_plugins, run_pod_network_until_ready_and, source_address_seen_by_server,
 };
 
-fn addresses(family: IpFamily, node: u8) -> NodeIpAndCidrs {
+pub(super) fn addresses(family: IpFamily, node: u8) -> NodeIpAndCidrs {
     match family {
         IpFamily::V4 => NodeIpAndCidrs::ipv4_with_default_cidrs([192, 0, 2, node].into()),
         IpFamily::V6 => NodeIpAndCidrs {
@@ -27,7 +27,7 @@ fn addresses(family: IpFamily, node: u8) -> NodeIpAndCidrs {
     }
 }
 
-fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
+pub(super) fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
     let text = match family {
         IpFamily::V4 => format!("10.244.{node}.0/24"),
         IpFamily::V6 => format!("fd00:10:244:{node}::/64"),

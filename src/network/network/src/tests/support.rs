@@ -189,6 +189,8 @@ pub(crate) fn source_address_of_user(
     let listener = server.run_inside(|| TcpListener::bind(any).expect("a free port"));
     let answering = server.spawn_thread(move || {
         let (mut stream, peer) = listener.accept().expect("accepts");
+        // The child of a concurrent test can have a copy of the socket, which would keep the port.
+        rustix::net::shutdown(&listener, rustix::net::Shutdown::Both).expect("it listens");
         stream
             .write_all(peer.ip().to_string().as_bytes())
             .expect("writes");
