@@ -29,18 +29,14 @@ use crate::writes::is_namespace_terminating;
 
 use backoff::FailedPodBackoffs;
 use placement::{assign_to_node, with_daemon_tolerations};
-use plan::REVISION_HASH_LABEL;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
+use plan::{POD_TEMPLATE_GENERATION, REVISION_HASH_LABEL, TEMPLATE_GENERATION};
 
 const WORKERS: usize = 2;
 const FIELD_MANAGER: &str = "daemon-set-controller";
 /// The maximum number of pods that one reconciliation creates or deletes (upstream's
 /// `BurstReplicas`).
 const BURST_REPLICAS: usize = 250;
-/// The annotation of DaemonSets that counts the changes of the template.
-const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-/// The label of pods with the value of the annotation [`TEMPLATE_GENERATION`].
-const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
 struct DaemonSetController {
     sets: CachedClient<DaemonSet>,

@@ -1,14 +1,17 @@
 //! [`RevisionHistory`]: the ControllerRevisions in which StatefulSets and DaemonSets keep their
 //! templates (upstream's `pkg/controller/history`).
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kontiki_api::labels::Selector;
 use kontiki_api::model;
 use kontiki_json::Value;
+use kontiki_model::apps_v1::StatefulSet;
 use kontiki_model::metadata;
 use kontiki_reconcile::CallError;
+use kontiki_schema::{Schemas, Strictness};
 
 use super::{ControllerRefManager, Owner, name_suffix_hash};
 use crate::cached_client::CachedClient;
@@ -40,11 +43,27 @@ enum RevisionStep {
 
 fn plan(revisions: &[Arc<ControllerRevision>], data: &Value) -> RevisionStep {
     let next = revisions.last().map_or(1, |r| r.revision.saturating_add(1));
-    match revisions.iter().rposition(|r| r.data == *data) {
+    let wanted = LazyCell::new(|| canonical_template(data));
+    let has_template = |revision: &Arc<ControllerRevision>| {
+        revision.data == *data || wanted.is_some() && canonical_template(&revision.data) == *wanted
+    };
+    match revisions.iter().rposition(has_template) {
         Some(newest) if newest + 1 == revisions.len() => RevisionStep::Keep(newest),
         Some(older) => RevisionStep::Renumber(older, next),
         None => RevisionStep::Create(next),
     }
+}
+
+/// The template of a revision as the API server would store it today. A revision keeps the encoding
+/// and the defaults of the release that made it, which may be one of upstream.
+fn canonical_template(data: &Value) -> Option<Value> {
+    let template = StatefulSet::of(data).spec().template().to_json();
+    let mut object = model!(core_v1::PodTemplate, { "template": template });
+    let schema = Schemas::builtin().get("", "v1", "PodTemplate")?;
+    kontiki_schema::check(schema, &mut object, Strictness::Ignore).ok()?;
+    kontiki_schema::default(schema, &mut object);
+    kontiki_registry::strategy("", "podtemplates").default(&mut object);
+    Some(object)
 }
 
 /// The patch that restores a template, which is the content of a revision. It fits a DaemonSet
@@ -180,10 +199,14 @@ mod tests {
 
     use super::*;
 
+    fn patch_with(image: &str) -> Value {
+        template_patch(json!({"spec": {"containers": [{"image": image}]}}))
+    }
+
     fn revision(number: i64, image: &str) -> Arc<ControllerRevision> {
         Arc::new(ControllerRevision {
             revision: number,
-            data: template_patch(json!({ "image": image })),
+            data: patch_with(image),
             ..ControllerRevision::default()
         })
     }
@@ -191,7 +214,7 @@ mod tests {
     #[test]
     fn templates_are_kept_renumbered_or_added() {
         let all = [revision(1, "one"), revision(2, "two")];
-        let step = |image: &str| plan(&all, &template_patch(json!({ "image": image })));
+        let step = |image: &str| plan(&all, &patch_with(image));
         assert_eq!(step("two"), RevisionStep::Keep(1));
         assert_eq!(step("one"), RevisionStep::Renumber(0, 3));
         assert_eq!(step("three"), RevisionStep::Create(3));

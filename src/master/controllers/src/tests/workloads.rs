@@ -3,6 +3,8 @@
 
 use super::fixture;
 mod drains;
+// Workloads that upstream's controllers have made.
+mod imported;
 // Workloads with many pods.
 mod large_sets;
 mod leader_changes;

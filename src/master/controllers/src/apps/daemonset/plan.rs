@@ -16,6 +16,10 @@ use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
 /// The label of pods and revisions with the hash of their template.
 pub(crate) const REVISION_HASH_LABEL: &str = "controller-revision-hash";
+/// The annotation of DaemonSets that counts the changes of the template.
+pub(super) const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+/// The label of pods with the value of the annotation [`TEMPLATE_GENERATION`].
+pub(super) const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 
 /// The cluster state that the plan for a DaemonSet depends on.
 pub struct ObservedDaemonSet<'a> {
@@ -107,9 +111,12 @@ impl<'a> DaemonSetPlanner<'a> {
         pod.is_available(i64::from(self.set.spec.min_ready_seconds), self.now)
     }
 
+    /// As upstream's `IsPodUpdated`. Upstream can have several revisions for one template.
     fn is_updated(&self, pod: &Pod) -> bool {
-        let hash = pod.metadata.labels.get(REVISION_HASH_LABEL);
-        hash.is_some_and(|h| h == self.observed.template_hash)
+        let label = |name| pod.metadata.labels.get(name);
+        let generation = self.set.metadata.annotations.get(TEMPLATE_GENERATION);
+        label(REVISION_HASH_LABEL).is_some_and(|hash| hash == self.observed.template_hash)
+            || generation.is_some() && label(POD_TEMPLATE_GENERATION) == generation
     }
 
     fn is_rolling(&self) -> bool {
