@@ -103,17 +103,25 @@ pub(crate) fn ingress_size(
             "use-regex" | "rewrite-target" => has_regex_paths = true,
             "canary-by-cookie" | "canary-by-header-pattern" => route_bytes += 2 * REGEX_BYTES,
             "enable-cors" => route_bytes += 2 * ROUTE_BYTES,
+            "auth-url" => route_bytes += 4 * ROUTE_BYTES,
             _ => {}
         }
         // These are not copied into routes.
-        if name != "server-alias" && !name.ends_with("-snippet") {
+        if name != "server-alias" && (name == "auth-snippet" || !name.ends_with("-snippet")) {
             settings_bytes += list_bytes(value);
         }
+        if name.starts_with("auth-") {
+            // Each variable is two parts of a template, and each directive a header.
+            settings_bytes += 2 * ITEM_BYTES * value.matches(['$', ';']).count();
+        }
     }
-    let is_refused = !restrictions::of_ingress(&metadata.annotations).is_empty();
+    let is_refused = !restrictions::of_ingress(&metadata.annotations).is_empty()
+        || metadata
+            .annotations
+            .contains_key(&format!("{NGINX_PREFIX}auth-url"));
     let route = |path: &str, backend: &IngressBackend| {
         let is_special = path.contains(crate::regular_expression::is_special);
-        // A refused route matches as widely as the other controller may have done.
+        // A refused or authenticated route matches as widely as the other controller may have done.
         let is_regex = (has_regex_paths && is_special) || (is_refused && path.len() > 1);
         let service = backend.service.as_ref().map_or(0, |s| s.name.len());
         let texts = settings_bytes + path.len() + service + metadata.name.len();

@@ -322,6 +322,13 @@ impl HttpRoute {
         first.filter(|filter| matches!(filter, Filter::Refuse(_)))
     }
 
+    /// Whether the route or one of its backends asks an authentication server.
+    pub fn has_forward_auth(&self) -> bool {
+        let of_backends = self.backends.iter().flat_map(|backend| &backend.filters);
+        let mut filters = self.filters.iter().chain(of_backends);
+        filters.any(|filter| matches!(filter, Filter::ForwardAuth(_)))
+    }
+
     /// Whether this route refuses the requests for a Service to which the other one forwards them.
     pub fn guards_backend_of(&self, other: &HttpRoute) -> bool {
         let mut own = self.backends.iter().filter_map(WeightedBackend::service);
@@ -405,12 +412,134 @@ pub enum Filter {
         /// The lines of an htpasswd file, as `NAME:HASH`.
         users: Vec<String>,
     },
+    /// Asks a server whether the request may pass.
+    ForwardAuth(Box<ForwardAuth>),
+    /// Responds with 503 to clients that send too much. All routes of a source share the counts.
+    RateLimit(Box<RateLimit>),
     /// Answers preflight requests, and adds the headers of CORS to responses.
     Cors(CorsPolicy),
     /// Responds with this status, for example 500 if a route refers to a missing Service.
     Respond(u16),
     /// Responds with 503 and this reason: a restriction of the route is not enforced.
     Refuse(String),
+}
+
+/// The limits for each client address. 0 stands for no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RateLimit {
+    /// Requests in a second.
+    pub per_second: u32,
+    /// Requests in a minute.
+    pub per_minute: u32,
+    /// A client may be ahead of each rate by this many seconds or minutes.
+    pub burst_multiplier: u32,
+    /// Requests in progress.
+    pub concurrent: u32,
+    /// The clients without limits.
+    pub exempt: Vec<IpNet>,
+}
+
+/// The authentication of requests by another server.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ForwardAuth {
+    /// The server.
+    pub server: AuthServer,
+    /// What the server gets, and how its response is read.
+    pub protocol: AuthProtocol,
+    /// The headers that backends get from the server's response, and never from the client.
+    pub response_headers: Vec<String>,
+}
+
+impl ForwardAuth {
+    /// The headers that a response or a setting may neither add to a request nor remove from it,
+    /// which would allow request smuggling.
+    pub fn is_control_header(name: &str) -> bool {
+        let names = "authority connection content-length expect host http2-settings keep-alive \
+            proxy-authenticate proxy-authorization proxy-connection te trailer transfer-encoding \
+            upgrade";
+        names.split(' ').any(|own| own.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Where an authentication request goes. The proxy resolves no names, so that it connects only to
+/// the endpoints of Services.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AuthServer {
+    /// To the backend with this name.
+    Backend(String),
+    /// To the proxy's own route that matches it.
+    Route(AuthRoute),
+}
+
+/// The routes that may get an authentication request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthRoute {
+    /// The port of their virtual host.
+    pub port: u16,
+    /// Its exact name; `None` for the host of the client's request.
+    pub hostname: Option<String>,
+    /// Their namespace; `None` for all that may serve the host.
+    pub namespace: Option<String>,
+}
+
+/// What an authentication server gets, and how its response is read.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum AuthProtocol {
+    /// As ingress-nginx does it. The server gets all headers, and admits with any status 2xx.
+    Nginx(NginxAuth),
+    /// As the Gateway API specifies it. The server gets the client's method and path, and admits
+    /// with the status 200. The client gets its refusal.
+    GatewayApi {
+        /// What precedes the client's path.
+        path_prefix: String,
+        /// The client's headers that the server gets besides `Authorization`.
+        request_headers: Vec<String>,
+        /// The server gets the body unless this is 0. Longer bodies get the status 413.
+        body_bytes_max: u16,
+    },
+}
+
+/// The settings of [`AuthProtocol::Nginx`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct NginxAuth {
+    /// The method of the request to the server.
+    pub method: String,
+    /// Its `Host`.
+    pub host: Template,
+    /// Its path and query.
+    pub path: Template,
+    /// Further headers. An empty value removes one.
+    pub headers: Vec<(String, Template)>,
+    /// Where the status 401 redirects to.
+    pub sign_in: Option<Template>,
+    /// Whether the client also gets the server's cookies with an error.
+    pub always_sets_cookies: bool,
+}
+
+/// A text with values of the client's request.
+pub type Template = Vec<TemplatePart>;
+
+/// A part of a [`Template`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TemplatePart {
+    /// This text.
+    Text(String),
+    /// `http` or `https`.
+    Scheme,
+    /// The hostname in lower case.
+    Hostname,
+    /// The header `Host`, which can have a port.
+    Host,
+    /// The method.
+    Method,
+    /// The path and the query, as the client has sent them.
+    Uri,
+    /// The same, escaped as the value of a query parameter.
+    EscapedUri,
+    /// The address of the client.
+    ClientAddress,
+    /// The value of `X-Request-ID`.
+    RequestId,
 }
 
 /// What pages of other origins may do (<https://fetch.spec.whatwg.org/#http-cors-protocol>).

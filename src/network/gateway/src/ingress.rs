@@ -4,6 +4,7 @@
 //! Follows "Ingress" in the Kubernetes documentation, and the ingress-nginx documentation for
 //! annotations.
 
+mod auth_server;
 mod canary;
 pub mod class;
 mod hosts;
@@ -17,11 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use kontiki_api::host_claims::HostClaims;
 
+pub use self::auth_server::SHARE_AUTH_ANNOTATION;
 pub use self::canary::Canary;
 use self::class::DEFAULT_CERTIFICATE_ANNOTATION;
 pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
 use self::restrictions::{REFUSED_REASON, Restriction};
-use self::settings::{AuthSettings, HttpsRedirect, Settings};
+use self::settings::{AuthHost, AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
 use crate::budget::{LENT_ROUTE_BYTES_MAX, text_bytes};
 use crate::certificates::{NamedCertificate, names_cover, secret_text};
@@ -50,6 +52,8 @@ pub struct IngressPlan {
     pub hosts: BTreeMap<String, IngressHost>,
     /// The backends that the routes refer to.
     pub backends: BTreeSet<BackendRef>,
+    /// The Service of `auth-url`, also if the Ingress may not use it.
+    pub auth_service: Option<ObjectName>,
     /// The Secrets that the Ingress refers to.
     pub secrets: BTreeSet<ObjectName>,
     /// Whether the default backend for all hostnames is small enough to be copied to those of other
@@ -147,8 +151,12 @@ impl IngressPlan {
 /// Why requests for an Ingress are refused, as far as its annotations and those of its Services
 /// tell.
 pub fn refusals(ingress: &IngressView, service: ServiceLookup<'_>) -> Vec<Problem> {
-    let (_, mut problems) = Settings::from_annotations(&ingress.metadata.annotations);
+    let (settings, mut problems) = Settings::from_annotations(&ingress.metadata.annotations);
     problems.retain(|problem| problem.reason == REFUSED_REASON);
+    if let Some(auth) = &settings.forward_auth {
+        // Only the filter depends on the port.
+        problems.extend(auth_server::filter(auth, ingress, service, 0).err());
+    }
     let of_services = service_restrictions(ingress, service).into_values();
     problems.extend(of_services.flatten().map(|r| r.problem()));
     problems
@@ -181,6 +189,7 @@ pub fn translate(
     ingress: &IngressView,
     secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
     service: ServiceLookup<'_>,
+    https_port: u16,
     now: Timestamp,
 ) -> IngressPlan {
     let (settings, problems) = Settings::from_annotations(&ingress.metadata.annotations);
@@ -199,7 +208,7 @@ pub fn translate(
         },
         route_count: 0,
     };
-    translation.filters = translation.access_filters();
+    translation.filters = translation.access_filters(service, https_port);
     for (name, restrictions) in service_restrictions(ingress, service) {
         for restriction in restrictions {
             let refusals = &mut translation.service_refusals;
@@ -236,7 +245,11 @@ impl IngressTranslation<'_> {
             }
             for path in rule.http.iter().flat_map(|h| &h.paths) {
                 if self.refusal(&path.backend).is_none() || self.settings.canary.is_some() {
-                    host.routes.extend(self.path_route(path));
+                    let route = self.path_route(path);
+                    let partial = route
+                        .as_ref()
+                        .and_then(|r| self.partial_path_route(path, r));
+                    host.routes.extend(route.into_iter().chain(partial));
                     continue;
                 }
                 for condition in refusal::path_matches(&path.path, path.path_type.variant()) {
@@ -296,6 +309,17 @@ impl IngressTranslation<'_> {
         Some(self.route(condition, rewrite, &path.backend))
     }
 
+    /// A copy of the route of a path, for the further requests that have to be authenticated.
+    fn partial_path_route(&self, path: &IngressPath, of: &IngressRoute) -> Option<IngressRoute> {
+        let path =
+            paths::authenticated_match(&path.path, path.path_type.variant(), &self.settings)?;
+        let mut route = of.clone();
+        let ranked = &mut route.ranked;
+        ranked.route.matches.path = path;
+        ranked.precedence = ranked.precedence.with_request_match(&ranked.route.matches);
+        Some(route)
+    }
+
     fn add_problem(&mut self, reason: &'static str, message: String) {
         let problem = Problem::new(reason, message);
         if self.plan.problems.len() < PROBLEMS_MAX && !self.plan.problems.contains(&problem) {
@@ -331,8 +355,10 @@ impl IngressTranslation<'_> {
     }
 
     /// The filters that restrict access.
-    fn access_filters(&mut self) -> Vec<Filter> {
-        let mut out = Vec::new();
+    fn access_filters(&mut self, service: ServiceLookup<'_>, https_port: u16) -> Vec<Filter> {
+        // As in nginx, the limits also protect the checks that follow.
+        let limit = self.settings.rate_limit.clone();
+        let mut out = Vec::from_iter(limit.map(|limit| Filter::RateLimit(Box::new(limit))));
         if let Some(ranges) = self.settings.allowed_source_ranges.clone() {
             out.push(Filter::AllowSources(ranges));
         }
@@ -347,6 +373,23 @@ impl IngressTranslation<'_> {
                     let reason = "The users of the basic authentication cannot be read.";
                     let refusal = &mut self.settings.refusal;
                     refusal.get_or_insert(Filter::Refuse(reason.into()));
+                }
+            }
+        }
+        if let Some(auth) = &self.settings.forward_auth {
+            if let AuthHost::Service { name, .. } = &auth.host {
+                self.plan.auth_service = Some(name.clone());
+            }
+            match auth_server::filter(auth, self.ingress, service, https_port) {
+                Ok((filter, backend)) => {
+                    out.push(filter);
+                    self.plan.backends.extend(backend);
+                }
+                Err(problem) => {
+                    self.add_problem(problem.reason, problem.message);
+                    self.settings
+                        .refusal
+                        .get_or_insert_with(auth_server::refusal);
                 }
             }
         }
@@ -440,6 +483,10 @@ impl IngressTranslation<'_> {
         let mut route = self.ranked_route(matches, filters, backends);
         if let Some(refusal) = self.refusal(backend) {
             route.refuse(refusal);
+        } else if hosts::is_acme_challenge(&route.ranked.route) {
+            // As with ingress-nginx, a solver's rule in the same Ingress needs no sign-in.
+            let filters = &mut route.ranked.route.filters;
+            filters.retain(|filter| !matches!(filter, Filter::ForwardAuth(_)));
         }
         route
     }

@@ -13,6 +13,7 @@
 //! - An object is expanded only if it fits the budget of its namespace.
 //! - A hostname belongs to one namespace, unless that one shares it.
 //! - Requests to which a restriction applies that is not enforced get 503, and reach no other rule.
+//! - The proxy connects only to the endpoints of Services, also for forward authentication.
 //! - Nodes read only the Secrets that routes refer to, each by name.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_macros))]

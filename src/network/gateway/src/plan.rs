@@ -2,6 +2,8 @@
 //! an object changes, it recomputes only the dependent parts. No I/O.
 
 #[cfg(test)]
+mod auth_tests;
+#[cfg(test)]
 mod bad_input_tests;
 mod dependents;
 // Test helpers: API objects in memory, and a simulation of how the proxy routes a request.
@@ -346,7 +348,10 @@ impl GatewayPlan {
         let new = ingress.map(|ingress| {
             let size = budget::ingress_size(&ingress, &secret);
             let mut plan = match self.ingress_budgets.check(&name.namespace, name, size) {
-                Ok(()) => ingress::translate(&ingress, &secret, &|s| objects.service(s), now),
+                Ok(()) => {
+                    let service = |name: &ObjectName| objects.service(name);
+                    ingress::translate(&ingress, &secret, &service, self.options.https_port, now)
+                }
                 Err(reason) => IngressPlan::skipped(&ingress, &secret, reason.into()),
             };
             if !self.classes.allows_default_certificate(&ingress) {
@@ -363,6 +368,7 @@ impl GatewayPlan {
         // The annotations of a Service can restrict access.
         let causes = new.iter().flat_map(|plan| {
             let services = plan.backends.iter().map(|b| b.service.clone());
+            let services = services.chain(plan.auth_service.clone());
             let secrets = plan
                 .secrets
                 .iter()

@@ -9,8 +9,9 @@
 
 // Detects idle HTTP/2 connections of clients.
 mod activity;
+// Sends the requests of forward authentication.
+mod auth_client;
 mod backends;
-mod basic_auth;
 mod body;
 pub mod changes;
 // The state of one client connection.
@@ -20,7 +21,6 @@ mod client_tls;
 mod connections;
 // The connection over which the node agent configures the proxy process.
 pub(crate) mod control;
-mod cors;
 mod datagrams;
 mod filters;
 mod forward;
@@ -52,7 +52,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kontiki_base::connections::ConnectionsPerClient;
 use kontiki_base::{CancellationToken, Metrics, Tasks};
@@ -63,6 +63,7 @@ use tokio::sync::Semaphore;
 use crate::config::{HostKey, ProxyListener, SocketPort};
 use backends::{Backends, SharedBackend, WeightedChoice};
 use changes::ProxyConfigChange;
+use filters::rate_limit::RateLimitState;
 use hosts::{HostTable, ProxyVirtualHost};
 use limits::{
     CLIENT_IDLE_TIMEOUT_DEFAULT, CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT,
@@ -96,6 +97,7 @@ struct ProxyState {
     connection_permits: Arc<Semaphore>,
     connections_per_client: ConnectionsPerClient,
     mirror_permits: Arc<Semaphore>,
+    rate_limits: Arc<RateLimitState>,
     /// When cancelled, connections close after their current request.
     draining: CancellationToken,
     /// A lock-free copy of the state of `draining`.
@@ -122,6 +124,7 @@ impl Proxy {
             connection_permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
             connections_per_client: ConnectionsPerClient::default(),
             mirror_permits: Arc::new(Semaphore::new(MIRRORED_REQUESTS_MAX)),
+            rate_limits: Arc::default(),
             draining: CancellationToken::new(),
             is_draining: AtomicBool::new(false),
         });
@@ -130,8 +133,10 @@ impl Proxy {
             loop {
                 tokio::select! {
                     () = cleanup_state.tasks.token().cancelled() => return,
-                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => cleanup_state.backends.remove_unused(),
+                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => {}
                 }
+                cleanup_state.backends.remove_unused();
+                cleanup_state.rate_limits.remove_idle(Instant::now());
             }
         });
         Proxy {

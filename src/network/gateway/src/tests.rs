@@ -4,8 +4,10 @@
 mod backends;
 mod bad_input;
 mod client_addresses;
+mod forward_auth;
 mod process;
 mod protocols;
+mod rate_limits;
 mod routes;
 mod slow_clients;
 mod tls;

@@ -20,6 +20,9 @@ use serde::{Deserialize, Deserializer};
 use crate::ingress::restrictions;
 pub use crate::ingress::restrictions::NGINX_PREFIX;
 
+/// On an Ingress: the namespace whose Ingress serves the hostname of its `auth-url`.
+pub const AUTH_NAMESPACE_ANNOTATION: &str = "kontiki.dev/auth-namespace";
+
 /// A namespace and a name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectName {
@@ -199,6 +202,7 @@ pub enum ReferencedObjectState {
 fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
     let mut metadata = ObjectMeta::deserialize(deserializer)?;
     let kept = [
+        AUTH_NAMESPACE_ANNOTATION,
         INGRESS_CLASS_ANNOTATION,
         HOSTS_ADDED_ANNOTATION,
         SHARE_HOSTS_ANNOTATION,

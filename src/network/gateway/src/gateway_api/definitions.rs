@@ -16,6 +16,6 @@ pub static DEFINITIONS: DefinitionBundle = DefinitionBundle {
     categories: &["gateway-api"],
     api_approval_url: "https://github.com/kubernetes-sigs/gateway-api",
     version_annotation: "gateway.networking.k8s.io/bundle-version",
-    version: "v1.6.1+kontiki.3",
+    version: "v1.6.1+kontiki.4",
     definition_source: include_str!("../../definitions.txt"),
 };

@@ -99,6 +99,11 @@ impl<'a> RuleTranslator<'a> {
         }
         if self.rejection.is_some() {
             // The rules that restrict access keep their requests from other routes.
+            let routes = out.http_routes.iter_mut().map(|ranked| &mut ranked.route);
+            for route in routes.filter(|route| route.has_forward_auth()) {
+                let reason = "The route restricts access, and is not accepted.";
+                route.filters = vec![Filter::Refuse(reason.into())];
+            }
             out.http_routes
                 .retain(|ranked| ranked.route.refusal().is_some());
         }
@@ -133,7 +138,8 @@ impl<'a> RuleTranslator<'a> {
                 rule.matches.as_slice()
             };
             for match_view in matches {
-                let widened = || route.refusal().map(|_| widened_match(match_view));
+                let is_restricted = route.refusal().is_some() || route.has_forward_auth();
+                let widened = || is_restricted.then(|| widened_match(match_view));
                 let Some(matches) = self.request_match(match_view).or_else(widened) else {
                     continue;
                 };

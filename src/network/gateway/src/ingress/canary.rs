@@ -27,7 +27,10 @@ pub(super) fn canary_backends(canary: &HttpRoute, main: &HttpRoute) -> Vec<Weigh
     let restrictions = canary.filters.iter().filter(|filter| {
         let is_restriction = matches!(
             filter,
-            Filter::Refuse(_) | Filter::AllowSources(_) | Filter::BasicAuth { .. }
+            Filter::Refuse(_)
+                | Filter::AllowSources(_)
+                | Filter::BasicAuth { .. }
+                | Filter::ForwardAuth(_)
         );
         is_restriction && !main.filters.contains(filter)
     });

@@ -107,7 +107,7 @@ fn default_route<'a>(
     guard.or(Some(oldest))
 }
 
-fn is_acme_challenge(route: &HttpRoute) -> bool {
+pub(super) fn is_acme_challenge(route: &HttpRoute) -> bool {
     let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex(path)) =
         &route.matches.path;
     path.starts_with(ACME_CHALLENGE)

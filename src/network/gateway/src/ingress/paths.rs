@@ -30,6 +30,24 @@ pub(super) fn path_match(
     Some(PathMatch::Prefix(prefix.to_owned()))
 }
 
+/// The further requests that nginx has sent to a path with forward authentication: for it, `/admin`
+/// also matches `/admin.php`. Another rule for the same backend would pass them without it.
+pub(super) fn authenticated_match(
+    path: &str,
+    path_type: Option<PathType>,
+    settings: &Settings,
+) -> Option<PathMatch> {
+    let is_partial = !matches!(path_type, Some(PathType::Exact | PathType::Prefix))
+        && settings.forward_auth.is_some()
+        && settings.canary.is_none()
+        && !path.is_empty()
+        && !path.ends_with('/')
+        && !path.contains(is_special)
+        && is_valid_regex(path);
+    // Escapes would give it precedence over longer paths.
+    is_partial.then(|| PathMatch::Regex(path.to_owned()))
+}
+
 /// The rewrite for requests that match this path, if any.
 pub(super) fn rewrite(path: &str, settings: &Settings) -> Option<PathRewrite> {
     let target = settings.rewrite_target.as_ref()?;

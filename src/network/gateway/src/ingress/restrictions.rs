@@ -16,6 +16,7 @@ use kontiki_api::host_claims::list_items;
 
 use self::key::Key;
 use self::rules::Rule;
+pub(crate) use self::snippets::nginx_directives;
 use crate::config::Filter;
 use crate::problem::Problem;
 
@@ -28,10 +29,11 @@ pub const ACCEPT_ANNOTATION: &str = "kontiki.dev/accept-unenforced";
 pub const REFUSED_REASON: &str = "AccessDenied";
 
 /// The restrictions of ingress-nginx that the gateway enforces for Ingresses.
-const ENFORCED: [&str; 4] = [
+const ENFORCED: [&str; 5] = [
     "allowlist-source-range",
     "auth-secret",
     "auth-type",
+    "auth-url",
     "whitelist-source-range",
 ];
 /// The restrictions that are reported for one object.
@@ -78,7 +80,13 @@ pub fn of_ingress(annotations: &Annotations) -> Vec<Restriction> {
     let is_enforced = |key: &Key<'_>, value: &str| {
         let name = key.text.rsplit('/').next().unwrap_or_default();
         let twin = || annotations.get(&format!("{NGINX_PREFIX}{name}"));
-        ENFORCED.contains(&name) && twin().is_some_and(|twin| twin.trim() == value)
+        // An Ingress's own URL replaces that of the controller's settings.
+        let has_url = || {
+            let url = annotations.get(&format!("{NGINX_PREFIX}auth-url"));
+            url.is_some_and(|url| !url.trim().is_empty())
+        };
+        (ENFORCED.contains(&name) && twin().is_some_and(|twin| twin.trim() == value))
+            || (name == "enable-global-auth" && has_url())
     };
     let is_master = annotations.get("nginx.org/mergeable-ingress-type");
     let is_master = is_master.is_some_and(|kind| kind == "master");

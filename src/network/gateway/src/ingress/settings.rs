@@ -1,25 +1,34 @@
 //! Parses the ingress-nginx annotations of an Ingress, and reports the invalid and unsupported ones
 //! as problems. No I/O.
 
+mod forward_auth;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use kontiki_api::host_claims::list_items;
 
+pub use self::forward_auth::{AuthHost, ForwardAuthSettings};
 use super::canary::Canary;
 use crate::backends::ProtocolChoice;
-use crate::config::{CorsPolicy, Filter, PathRewrite, Redirect};
+use crate::config::{CorsPolicy, Filter, PathRewrite, RateLimit, Redirect};
 use crate::ingress::restrictions::{self, NGINX_PREFIX as PREFIX, REFUSED_REASON, Restriction};
 use crate::problem::Problem;
 use crate::regular_expression::is_valid_regex;
 
 /// How long a backend may take to send its response headers, as with nginx.
 const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
+/// The default of `limit-burst-multiplier`.
+const BURST_MULTIPLIER_DEFAULT: u32 = 5;
 
 /// Annotations that tune nginx' buffers, connections and cookies. The proxy needs none of them.
-const IGNORED_TUNING_ANNOTATIONS: [&str; 18] = [
+const IGNORED_TUNING_ANNOTATIONS: [&str; 22] = [
     "affinity-mode",
+    "auth-keepalive",
+    "auth-keepalive-requests",
+    "auth-keepalive-share-vars",
+    "auth-keepalive-timeout",
     "client-body-buffer-size",
     "connection-proxy-header",
     "proxy-buffer-size",
@@ -85,6 +94,10 @@ pub struct Settings {
     pub canary: Option<Canary>,
     /// `auth-type`, `auth-secret` and others.
     pub auth: Option<AuthSettings>,
+    /// `auth-url` and others.
+    pub forward_auth: Option<ForwardAuthSettings>,
+    /// `limit-rps` and others.
+    pub rate_limit: Option<RateLimit>,
     /// `enable-cors` and others.
     pub cors: Option<CorsPolicy>,
     /// The longest of the timeouts.
@@ -140,9 +153,11 @@ impl<'a> AnnotationReader<'a> {
 
     /// Refuses all requests, because a restriction cannot be read.
     fn refuse_invalid(&mut self, name: &str, text: &str) {
-        let message = format!(
-            "requests get the status 503: the annotation {PREFIX}{name} has an invalid value: {text:?}"
-        );
+        self.refuse(name, &format!("has an invalid value: {text:?}"));
+    }
+
+    fn refuse(&mut self, name: &str, why: &str) {
+        let message = format!("requests get the status 503: the annotation {PREFIX}{name} {why}");
         self.problems.push(Problem::new(REFUSED_REASON, message));
         let reason = format!("The annotation {PREFIX}{name} restricts access, and is invalid.");
         self.refusal.get_or_insert(Filter::Refuse(reason));
@@ -152,7 +167,10 @@ impl<'a> AnnotationReader<'a> {
 impl Settings {
     /// Whether not everyone may send requests.
     pub fn restricts_access(&self) -> bool {
-        self.refusal.is_some() || self.auth.is_some() || self.allowed_source_ranges.is_some()
+        self.refusal.is_some()
+            || self.auth.is_some()
+            || self.forward_auth.is_some()
+            || self.allowed_source_ranges.is_some()
     }
 
     /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
@@ -184,6 +202,8 @@ impl Settings {
             allowed_source_ranges: sources,
             canary: canary(&mut reader),
             auth,
+            forward_auth: forward_auth::read(&mut reader),
+            rate_limit: rate_limit(&mut reader),
             cors: cors(&mut reader),
             backend_timeout: Some(timeout(&mut reader)),
             affinity_cookie: affinity_cookie(&mut reader),
@@ -254,6 +274,31 @@ fn protocol(text: &str) -> Option<ProtocolChoice> {
     }
 }
 
+/// A list of ranges and addresses.
+fn ranges(text: &str) -> Option<Vec<IpNet>> {
+    let range = |t: &str| -> Option<IpNet> {
+        let address = || t.parse().ok().map(|ip: std::net::IpAddr| ip.into());
+        t.parse().ok().or_else(address)
+    };
+    list_items(text).map(range).collect()
+}
+
+fn rate_limit(reader: &mut AnnotationReader<'_>) -> Option<RateLimit> {
+    let mut number = |name| reader.take_parsed(name, |text| text.parse::<u32>().ok());
+    let limit = RateLimit {
+        per_second: number("limit-rps").unwrap_or_default(),
+        per_minute: number("limit-rpm").unwrap_or_default(),
+        concurrent: number("limit-connections").unwrap_or_default(),
+        burst_multiplier: number("limit-burst-multiplier").unwrap_or(BURST_MULTIPLIER_DEFAULT),
+        exempt: {
+            let alias = reader.take_parsed("limit-whitelist", ranges);
+            let exempt = reader.take_parsed("limit-allowlist", ranges);
+            exempt.or(alias).unwrap_or_default()
+        },
+    };
+    (limit.per_second > 0 || limit.per_minute > 0 || limit.concurrent > 0).then_some(limit)
+}
+
 /// The allowed ranges.
 fn sources(reader: &mut AnnotationReader<'_>) -> Option<Vec<IpNet>> {
     let mut allowed = None;
@@ -261,11 +306,7 @@ fn sources(reader: &mut AnnotationReader<'_>) -> Option<Vec<IpNet>> {
         let Some(text) = reader.take(name).filter(|t| !t.is_empty()) else {
             continue;
         };
-        let range = |t: &str| -> Option<IpNet> {
-            let address = || t.parse().ok().map(|ip: std::net::IpAddr| ip.into());
-            t.parse().ok().or_else(address)
-        };
-        allowed = list_items(text).map(range).collect();
+        allowed = ranges(text);
         if allowed.is_none() {
             reader.refuse_invalid(name, text);
         }

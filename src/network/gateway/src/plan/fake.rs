@@ -15,7 +15,7 @@ use regex::Regex;
 
 use super::*;
 use crate::config::{
-    Filter, HostKey, HttpRoute, PathMatch, PathRewrite, SHARED_ROUTES_PORT, ValueMatch,
+    AuthServer, Filter, HostKey, HttpRoute, PathMatch, PathRewrite, SHARED_ROUTES_PORT, ValueMatch,
 };
 use crate::views::gateway_api::{
     BackendTlsPolicyView, GatewayClassView, GatewayView, ListenerSetView, ReferenceGrantView,
@@ -345,6 +345,14 @@ fn describe(route: &HttpRoute, path: &str) -> String {
             Filter::AllowSources(ranges) => format!("from={ranges:?}"),
             Filter::MaxBodySize(bytes) => format!("body={bytes}"),
             Filter::BasicAuth { users, .. } => format!("users={}", users.join("|")),
+            Filter::ForwardAuth(auth) => match &auth.server {
+                AuthServer::Backend(name) => format!("auth={name}"),
+                AuthServer::Route(route) => {
+                    let [host, namespace] =
+                        [&route.hostname, &route.namespace].map(|o| o.as_deref().unwrap_or("*"));
+                    format!("auth={host}:{}@{namespace}", route.port)
+                }
+            },
             Filter::ResponseHeaders(changes) => format!("headers={}", changes.set.len()),
             other => format!("{other:?}"),
         };

@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use http::StatusCode;
+use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, SizeHint};
 use kontiki_listener::RequestBody;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
-use super::limits::{BODY_IDLE_TIMEOUT, SEND_TIMEOUT};
+use super::limits::{BODY_IDLE_TIMEOUT, REPLAY_BYTES_MAX, SEND_TIMEOUT};
 use super::send_timeout;
 use super::uptime::uptime_ms;
 
@@ -41,6 +43,58 @@ impl BodyError {
     }
 }
 
+/// The body of a client's request, before it is sent on.
+#[derive(Debug)]
+pub(crate) enum ClientBody {
+    Unread(RequestBody),
+    Buffered(Bytes),
+}
+
+impl ClientBody {
+    /// Reads the whole body, and keeps it for the backend.
+    pub(crate) async fn buffer(&mut self, bytes_max: u64) -> Result<Bytes, StatusCode> {
+        let bytes = match std::mem::replace(self, ClientBody::Buffered(Bytes::new())) {
+            ClientBody::Unread(body) => RequestStream::new(body, bytes_max, true).read().await?,
+            ClientBody::Buffered(bytes) => checked_length(bytes, bytes_max)?,
+        };
+        *self = ClientBody::Buffered(bytes.clone());
+        Ok(bytes)
+    }
+
+    /// Prepares the body for a backend. Short bodies are buffered if they may be sent more than
+    /// once.
+    pub(crate) async fn for_backend(
+        self,
+        bytes_max: u64,
+        is_http2: bool,
+        may_be_resent: bool,
+    ) -> Result<BackendRequestBody, StatusCode> {
+        let body = match self {
+            ClientBody::Unread(body) => body,
+            ClientBody::Buffered(bytes) => {
+                return checked_length(bytes, bytes_max).map(BackendRequestBody::Buffered);
+            }
+        };
+        if body.is_end_stream() {
+            return Ok(BackendRequestBody::Buffered(Bytes::new()));
+        }
+        let length = body.size_hint().exact();
+        let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
+        // The last argument enables the idle timeout. An HTTP/2 body of unknown length has none, as
+        // it can be a long-lived stream.
+        let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
+        if !is_short || !may_be_resent {
+            return Ok(BackendRequestBody::Stream(stream));
+        }
+        stream.read().await.map(BackendRequestBody::Buffered)
+    }
+}
+
+fn checked_length(bytes: Bytes, bytes_max: u64) -> Result<Bytes, StatusCode> {
+    let fits = bytes.len() as u64 <= bytes_max;
+    fits.then_some(bytes).ok_or(StatusCode::PAYLOAD_TOO_LARGE)
+}
+
 /// The body of a request to a backend.
 #[derive(Debug)]
 pub(crate) enum BackendRequestBody {
@@ -67,11 +121,7 @@ pub(crate) struct RequestStream {
 }
 
 impl RequestStream {
-    pub(crate) fn new(
-        incoming: RequestBody,
-        bytes_max: u64,
-        has_idle_timeout: bool,
-    ) -> RequestStream {
+    fn new(incoming: RequestBody, bytes_max: u64, has_idle_timeout: bool) -> RequestStream {
         RequestStream {
             incoming,
             remaining_bytes: bytes_max,
@@ -89,6 +139,16 @@ impl RequestStream {
     /// The time when the last chunk arrived, in milliseconds of [`uptime_ms`].
     pub(crate) fn last_chunk_ms(&self) -> Arc<AtomicU64> {
         self.last_chunk_ms.clone()
+    }
+
+    /// Reads the whole body. An error is the status for the client.
+    async fn read(self) -> Result<Bytes, StatusCode> {
+        let read = self.collect().await.map_err(|e| match e {
+            BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
+            BodyError::ClientIdle | BodyError::SendTimeout => StatusCode::REQUEST_TIMEOUT,
+            BodyError::Http(_) | BodyError::Timeout => StatusCode::BAD_REQUEST,
+        })?;
+        Ok(read.to_bytes())
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<BodyError> {

@@ -1,22 +1,28 @@
 //! Compiles the filters of routes and backends, such as redirects, rewrites and access checks, and
 //! applies them to each request.
 
-use std::net::IpAddr;
-use std::sync::Arc;
+mod basic_auth;
+mod cors;
+pub(super) mod forward_auth;
+pub(super) mod rate_limit;
+pub(super) mod request;
 
-use http::header::{
-    CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, LOCATION, WWW_AUTHENTICATE,
-};
-use http::request::Parts;
+use std::sync::Arc;
+use std::time::Instant;
+
+use async_trait::async_trait;
+use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue, LOCATION, WWW_AUTHENTICATE};
 use http::uri::PathAndQuery;
 use http::{StatusCode, Uri};
 use ipnet::IpNet;
 use rand::RngExt;
 
+use self::basic_auth::BasicAuth;
+use self::cors::Cors;
+use self::forward_auth::ForwardAuth;
+use self::rate_limit::RateLimiter;
+use self::request::{FilteredRequest, LocalResponse};
 use super::backends::{Backends, SharedBackend};
-use super::basic_auth::BasicAuth;
-use super::client::DownstreamClient;
-use super::cors::Cors;
 use super::headers::{HeaderEdits, hostname};
 use super::path;
 use super::pattern::PathPattern;
@@ -45,59 +51,22 @@ enum Filter {
     AllowSources(Vec<IpNet>),
     MaxBodySize(u64),
     BasicAuth(BasicAuth),
+    ForwardAuth(Box<ForwardAuth>),
+    RateLimit(RateLimiter),
     Respond(StatusCode),
     Refuse(Arc<str>),
 }
 
-/// A response that the proxy generates itself.
-#[derive(Debug, PartialEq)]
-pub(crate) struct LocalResponse {
-    pub(crate) status: StatusCode,
-    pub(crate) headers: Vec<(HeaderName, HeaderValue)>,
-    /// The line of the body after the status.
-    pub(crate) reason: Option<Arc<str>>,
-}
-
-impl LocalResponse {
-    /// A response with one header, which is left out if its value is not valid.
-    fn with_header(status: StatusCode, name: HeaderName, value: &str) -> LocalResponse {
-        let value = HeaderValue::from_bytes(value.as_bytes()).ok();
-        let headers = Vec::from_iter(value.map(|value| (name, value)));
-        LocalResponse {
-            headers,
-            ..status.into()
-        }
-    }
-}
-
-impl From<StatusCode> for LocalResponse {
-    fn from(status: StatusCode) -> LocalResponse {
-        LocalResponse {
-            status,
-            headers: Vec::new(),
-            reason: None,
-        }
-    }
-}
-
-/// A request while the filters are applied to it.
-#[derive(Debug)]
-pub(crate) struct FilteredRequest<'r> {
-    pub(crate) head: Parts,
-    /// The downstream connection on which the request has arrived.
-    pub(crate) client: &'r DownstreamClient,
-    /// The address of the client, which a trusted proxy can have reported.
-    pub(crate) client_address: IpAddr,
-    /// The URI as the client has sent it.
-    pub(crate) original_uri: &'r Uri,
-    /// The normalized path of the request.
-    pub(crate) path: &'r str,
-    /// The `Host` for the backend.
-    pub(crate) host: HeaderValue,
-    /// The maximum body size.
-    pub(crate) body_bytes_max: u64,
-    /// Backends that get a copy.
-    pub(crate) mirrors: Vec<Arc<SharedBackend>>,
+/// Asks the servers of forward authentication.
+#[async_trait]
+pub(crate) trait Authenticator: Sync {
+    /// # Errors
+    /// The response for the client, unless the server has admitted the request.
+    async fn authenticate(
+        &self,
+        auth: &ForwardAuth,
+        request: &mut FilteredRequest<'_>,
+    ) -> Result<(), LocalResponse>;
 }
 
 fn status(code: u16) -> StatusCode {
@@ -145,6 +114,12 @@ impl Filters {
                 config::Filter::BasicAuth { realm, users } => {
                     Filter::BasicAuth(BasicAuth::new(realm, users))
                 }
+                config::Filter::ForwardAuth(auth) => {
+                    Filter::ForwardAuth(Box::new(ForwardAuth::new(auth, backends)))
+                }
+                config::Filter::RateLimit(limit) => {
+                    Filter::RateLimit(RateLimiter::new(source, limit))
+                }
                 config::Filter::Respond(code) => Filter::Respond(status(*code)),
                 config::Filter::Refuse(reason) => Filter::Refuse(reason.as_str().into()),
             };
@@ -161,6 +136,7 @@ impl Filters {
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
+        authenticator: &dyn Authenticator,
     ) -> Result<(), LocalResponse> {
         // Preflight requests carry no credentials, and browsers do not follow their redirects.
         if let Some(headers) = self.cors.as_ref().and_then(|c| c.preflight(&request.head)) {
@@ -170,7 +146,7 @@ impl Filters {
             });
         }
         for filter in &self.request {
-            filter.apply(request, pattern).await?;
+            filter.apply(request, pattern, authenticator).await?;
         }
         Ok(())
     }
@@ -191,8 +167,18 @@ impl Filter {
         &self,
         request: &mut FilteredRequest<'_>,
         pattern: &PathPattern,
+        authenticator: &dyn Authenticator,
     ) -> Result<(), LocalResponse> {
         match self {
+            Filter::ForwardAuth(auth) => authenticator.authenticate(auth, request).await?,
+            Filter::RateLimit(limiter) => {
+                let admitted =
+                    limiter.admit(request.rate_limits, request.client_address, Instant::now());
+                request.counted = admitted.map_err(|exceeded| LocalResponse {
+                    reason: Some(exceeded.to_string().into()),
+                    ..StatusCode::SERVICE_UNAVAILABLE.into()
+                })?;
+            }
             Filter::Respond(status) => return Err((*status).into()),
             Filter::Refuse(reason) => {
                 return Err(LocalResponse {

@@ -11,8 +11,6 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, ORIGIN, SET_COOKIE};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode, Version};
-use http_body_util::BodyExt;
-use hyper::body::Body;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_listener::RequestBody;
@@ -20,16 +18,18 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
 use super::ProxyState;
+use super::auth_client::AuthClient;
 use super::backends::SharedBackend;
-use super::body::{BackendRequestBody, BodyError, RequestStream};
+use super::body::{BackendRequestBody, ClientBody};
 use super::client::DownstreamClient;
 use super::connections::Http1Connection;
-use super::filters::{FilteredRequest, Filters, LocalResponse};
+use super::filters::Filters;
+use super::filters::request::{FilteredRequest, LocalResponse};
 use super::headers::{
     ensure_request_id, host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade_protocol,
 };
 use super::hosts::HostRoute;
-use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
+use super::limits::{HALF_CLOSED_TIMEOUT, RESPONSE_TIMEOUT};
 use super::path::{normalize_for_match, normalize_for_rewrite};
 use super::response_body::{ForwardedBody, ResponseBody};
 use super::send::{RetryPolicy, send};
@@ -176,7 +176,7 @@ fn local_response(
 ) -> Response<ResponseBody> {
     record.set_status(local.status);
     let reason = local.reason.as_deref();
-    record.set_own_error(reason.unwrap_or_default());
+    record.set_own_error(local.cause.as_deref().or(reason).unwrap_or_default());
     let text = match filters {
         None if local.status == StatusCode::NOT_FOUND => NO_ROUTE_TEXT.to_owned(),
         _ if local.status == StatusCode::NO_CONTENT => String::new(),
@@ -185,13 +185,15 @@ fn local_response(
             None => format!("{}\n", local.status),
         },
     };
-    let mut response = Response::new(ResponseBody::bytes(text, record));
+    let is_text = local.body.is_none();
+    let body = local.body.unwrap_or_else(|| text.into());
+    let mut response = Response::new(ResponseBody::bytes(body, record));
     *response.status_mut() = local.status;
     let headers = response.headers_mut();
-    headers.insert(
-        CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
+    if is_text {
+        let text = HeaderValue::from_static("text/plain; charset=utf-8");
+        headers.insert(CONTENT_TYPE, text);
+    }
     headers.extend(local.headers);
     if let Some((filters, origin)) = filters {
         filters.apply_to_response(origin, headers);
@@ -227,31 +229,45 @@ impl RoutedRequest<'_> {
         let path = normalize_for_rewrite(uri.path(), |path| pattern.matches(path));
         let mut request = FilteredRequest {
             head,
+            body: ClientBody::Unread(body),
             client: self.client,
             client_address: self.client_address,
             original_uri: &uri,
+            original_host: &self.host,
             path: &path,
             host: self.host.clone(),
             body_bytes_max: u64::MAX,
             mirrors: Vec::new(),
+            rate_limits: &self.shared.rate_limits,
+            counted: None,
+            auth_cookies: Vec::new(),
         };
-        self.route.filters.apply(&mut request, pattern).await?;
+        let auth = AuthClient(self.shared);
+        self.route
+            .filters
+            .apply(&mut request, pattern, &auth)
+            .await?;
         let target = self
             .route
             .targets
             .choose()
             .ok_or(StatusCode::INTERNAL_SERVER_ERROR)?;
-        target.filters.apply(&mut request, pattern).await?;
+        target.filters.apply(&mut request, pattern, &auth).await?;
         let FilteredRequest {
             mut head,
+            body,
             host,
             body_bytes_max,
             mirrors,
+            counted,
+            auth_cookies,
             ..
         } = request;
 
         let may_be_resent = self.route.retries > 0 || !mirrors.is_empty();
-        let body = read_body(body, body_bytes_max, is_http2, may_be_resent).await?;
+        let body = body
+            .for_backend(body_bytes_max, is_http2, may_be_resent)
+            .await?;
         if let BackendRequestBody::Buffered(bytes) = &body {
             for backend in mirrors {
                 self.mirror(backend, head.clone(), bytes.clone(), host.clone());
@@ -276,13 +292,17 @@ impl RoutedRequest<'_> {
         let source = &self.route.route_object_stats;
         let count_failure = |endpoint| stats.count_connect_failure(source, endpoint);
         let sent = send(&endpoints, head, body, host, policy, tasks, count_failure).await;
-        let (received, cookie) = sent.map_err(|(status, reason)| {
+        let (mut received, cookie) = sent.map_err(|(status, reason)| {
             record.set_own_error(&reason);
             status
         })?;
         record.set_endpoint(received.body().in_flight.endpoint.address);
+        received.body_mut().counted = counted;
         let origin = self.origin;
         let mut response = self.respond(received, cookie)?;
+        for cookie in auth_cookies {
+            cookie.apply(response.status(), response.headers_mut());
+        }
         target
             .filters
             .apply_to_response(origin, response.headers_mut());
@@ -312,7 +332,7 @@ impl RoutedRequest<'_> {
             return Err(StatusCode::BAD_GATEWAY);
         };
         set_upgrade(&mut head.headers, protocol);
-        let (client, active) = (self.client.clone(), body.in_flight);
+        let (client, active) = (self.client.clone(), (body.in_flight, body.counted));
         self.shared
             .tasks
             .spawn_transient("upgraded connection", async move {
@@ -372,31 +392,4 @@ async fn tunnel(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + A
         () = &mut sent => timeout(HALF_CLOSED_TIMEOUT, received).await,
         () = &mut received => timeout(HALF_CLOSED_TIMEOUT, sent).await,
     };
-}
-
-/// Prepares the request body for a backend. Short bodies are buffered if they may be sent more than
-/// once.
-async fn read_body(
-    body: RequestBody,
-    bytes_max: u64,
-    is_http2: bool,
-    may_be_resent: bool,
-) -> Result<BackendRequestBody, StatusCode> {
-    if body.is_end_stream() {
-        return Ok(BackendRequestBody::Buffered(Bytes::new()));
-    }
-    let length = body.size_hint().exact();
-    let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
-    // The last argument enables the idle timeout. An HTTP/2 body of unknown length has none, as it
-    // can be a long-lived stream.
-    let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
-    if !is_short || !may_be_resent {
-        return Ok(BackendRequestBody::Stream(stream));
-    }
-    let read = stream.collect().await.map_err(|e| match e {
-        BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        BodyError::ClientIdle | BodyError::SendTimeout => StatusCode::REQUEST_TIMEOUT,
-        BodyError::Http(_) | BodyError::Timeout => StatusCode::BAD_REQUEST,
-    })?;
-    Ok(BackendRequestBody::Buffered(read.to_bytes()))
 }

@@ -64,6 +64,11 @@ impl HostTable {
         port.catch_all.as_ref()
     }
 
+    /// The host with exactly this name.
+    pub(crate) fn find_exact(&self, port: u16, hostname: &str) -> Option<&Arc<ProxyVirtualHost>> {
+        self.ports.get(&port)?.exact.get(hostname)
+    }
+
     /// The route of a host or of its fallbacks for a request with this normalized path.
     pub(crate) fn find_route<'a>(
         &'a self,

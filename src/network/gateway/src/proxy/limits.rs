@@ -81,6 +81,13 @@ pub(crate) const PASSWORD_BYTES_MAX: usize = 255;
 /// The highest cost of a bcrypt hash, which takes about a second. Each further step doubles the
 /// time for which a request blocks a thread.
 pub(crate) const BCRYPT_COST_MAX: u32 = 14;
+/// The longest body that is read from an authentication server, and the time for it. Otherwise the
+/// response counts as one without a body.
+pub(crate) const AUTH_BODY_BYTES_MAX: usize = 64 << 10;
+pub(crate) const AUTH_BODY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pairs of client and route object whose request rates are remembered at least. With twice as
+/// many, which take about 20 MiB, those that have been silent longest are forgotten.
+pub(crate) const RATE_LIMITED_CLIENTS_MIN: usize = 100_000;
 /// The maximum number of queued access log lines. Further lines are dropped.
 pub(crate) const ACCESS_LOG_QUEUED_LINES_MAX: usize = 4096;
 /// How long a proxy process may take to finish its requests after SIGTERM, which it gets when a new

@@ -12,6 +12,7 @@ use super::activity::ActiveRequest;
 use super::backends::InFlightGuard;
 use super::body::{BodyError, take_frame};
 use super::connections::Http1Connection;
+use super::filters::rate_limit::CountedRequest;
 use super::send_timeout;
 use super::stats::RequestRecord;
 
@@ -41,6 +42,8 @@ pub(crate) struct ForwardedBody {
     pub(crate) http2_stream_guard: Option<Arc<()>>,
     /// Counts the request as in flight at its endpoint, which also has the connection pool.
     pub(crate) in_flight: InFlightGuard,
+    /// Counts the request for its client's limit of concurrent ones.
+    pub(crate) counted: Option<Box<CountedRequest>>,
     /// The deadline for the complete response.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }

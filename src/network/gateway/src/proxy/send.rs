@@ -315,6 +315,7 @@ async fn send_once(
             connection: None,
             http2_stream_guard: Some(stream.http2_stream_guard),
             in_flight,
+            counted: None,
             deadline: None,
         }));
     }
@@ -336,6 +337,7 @@ async fn send_once(
         connection: Some(connection),
         http2_stream_guard: None,
         in_flight,
+        counted: None,
         deadline: None,
     }))
 }

@@ -77,6 +77,13 @@ pub(crate) struct RouteObjectStats {
     backends: OnceLock<Box<BackendStats>>,
 }
 
+impl RouteObjectStats {
+    /// The namespace of the object.
+    pub(crate) fn namespace(&self) -> Option<&str> {
+        Some(self.name.split_once(' ')?.1.split_once('/')?.0)
+    }
+}
+
 /// The counters of the backends of a source.
 #[derive(Debug)]
 struct BackendStats {

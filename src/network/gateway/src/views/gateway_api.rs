@@ -314,6 +314,30 @@ pub struct FilterView {
     pub request_redirect: Option<RedirectView>,
     pub url_rewrite: Option<RewriteView>,
     pub cors: Option<CorsView>,
+    pub external_auth: Option<ExternalAuthView>,
+}
+
+/// `HTTPExternalAuthFilter`.
+#[view(of = "httpFilter.externalAuth", PartialEq)]
+pub struct ExternalAuthView {
+    pub protocol: String,
+    pub backend_ref: Reference,
+    pub http: HttpAuthView,
+    pub forward_body: ForwardBodyView,
+}
+
+/// `HTTPAuthConfig`.
+#[view(of = "httpFilter.externalAuth.http", PartialEq)]
+pub struct HttpAuthView {
+    pub path: String,
+    pub allowed_headers: Vec<String>,
+    pub allowed_response_headers: Vec<String>,
+}
+
+/// `ForwardBodyConfig`.
+#[view(of = "httpFilter.externalAuth.forwardBody", PartialEq)]
+pub struct ForwardBodyView {
+    pub max_size: u32,
 }
 
 /// `HTTPCORSFilter`.

@@ -1,5 +1,5 @@
-//! Tests the pod network of the node `n1` beside the node `n2`, which runs flannel, is converted and
-//! is put back. Both have both families, and are network namespaces on one link. `n2` gets the
+//! Tests the pod network of the node `n1` beside the node `n2`, which runs flannel, is converted
+//! and is put back. Both have both families, and are network namespaces on one link. `n2` gets the
 //! links and entries that flannel 0.28 creates.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};

@@ -1,9 +1,13 @@
 //! Translates the filters of Gateway API routes. No I/O.
 
 use super::RuleTranslator;
-use crate::config::{CorsPolicy, Filter, HeaderChanges, PathRewrite, Redirect};
+use crate::config::{
+    AuthProtocol, AuthServer, CorsPolicy, Filter, ForwardAuth, HeaderChanges, PathRewrite, Redirect,
+};
 use crate::gateway_api::restrictions::filter_problem;
-use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueView};
+use crate::views::gateway_api::{
+    ExternalAuthView, FilterView, HeaderModifier, PathModifier, ValueView,
+};
 
 impl RuleTranslator<'_> {
     pub(super) fn translate_filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
@@ -15,7 +19,13 @@ impl RuleTranslator<'_> {
     }
 
     fn translate_filter(&mut self, view: &FilterView) -> Option<Filter> {
+        if let Some(problem) = filter_problem(view) {
+            self.reject_route(problem.message);
+            let reason = "The route has a filter that the gateway does not support.";
+            return Some(Filter::Refuse(reason.into()));
+        }
         match view.type_.as_str() {
+            "ExternalAuth" => Some(self.external_auth(view.external_auth.as_ref()?)),
             "RequestHeaderModifier" => {
                 let changes = self.header_changes(view.request_header_modifier.as_ref()?);
                 changes.map(Filter::RequestHeaders)
@@ -75,12 +85,27 @@ impl RuleTranslator<'_> {
                     }
                 }
             }
-            _ => {
-                self.reject_route(filter_problem(view).message);
-                let reason = "The route has a filter that the gateway does not support.";
-                Some(Filter::Refuse(reason.into()))
-            }
+            _ => None,
         }
+    }
+
+    fn external_auth(&mut self, view: &ExternalAuthView) -> Filter {
+        let backend = match self.resolve_backend(&view.backend_ref, None) {
+            Ok(backend) => backend,
+            Err(condition) => {
+                self.record_unresolved_ref(condition);
+                return Filter::Refuse("The route's authentication server cannot be used.".into());
+            }
+        };
+        Filter::ForwardAuth(Box::new(ForwardAuth {
+            server: AuthServer::Backend(backend),
+            protocol: AuthProtocol::GatewayApi {
+                path_prefix: view.http.path.trim_end_matches('/').to_owned(),
+                request_headers: view.http.allowed_headers.clone(),
+                body_bytes_max: view.forward_body.max_size.try_into().unwrap_or(u16::MAX),
+            },
+            response_headers: view.http.allowed_response_headers.clone(),
+        }))
     }
 
     /// Translates a header modifier; `None` if it sets the length of a message, which would allow

@@ -1,10 +1,6 @@
 # Each entry has the annotations of one object. An entry under `refused` has one restriction.
 refused:
 # ingress-nginx
-- nginx.ingress.kubernetes.io/auth-url: https://login.example/auth
-  nginx.ingress.kubernetes.io/auth-signin: https://login.example/start
-  nginx.ingress.kubernetes.io/auth-response-headers: X-User
-  nginx.ingress.kubernetes.io/auth-snippet: "proxy_set_header X-Forwarded-Host $http_host;"
 - nginx.ingress.kubernetes.io/auth-signin: https://login.example/start
 - nginx.ingress.kubernetes.io/enable-global-auth: "true"
 - nginx.ingress.kubernetes.io/auth-tls-secret: shop/ca
@@ -156,6 +152,11 @@ served:
   ingress.kubernetes.io/auth-secret: users
   ingress.kubernetes.io/whitelist-source-range: 10.0.0.0/8
 # Switched off
+- nginx.ingress.kubernetes.io/auth-url: https://login.example/auth
+  nginx.ingress.kubernetes.io/auth-signin: https://login.example/start
+  nginx.ingress.kubernetes.io/auth-response-headers: X-User
+  nginx.ingress.kubernetes.io/auth-snippet: "proxy_set_header X-Forwarded-Host $http_host;"
+  nginx.ingress.kubernetes.io/enable-global-auth: "true"
 - nginx.ingress.kubernetes.io/auth-url: ""
   nginx.ingress.kubernetes.io/auth-signin: https://login.example/start
   nginx.ingress.kubernetes.io/auth-tls-secret: shop/ca

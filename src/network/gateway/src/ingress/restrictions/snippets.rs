@@ -78,6 +78,18 @@ fn nginx_statements(snippet: &str) -> Option<Vec<Statement>> {
     words.is_empty().then_some(statements)
 }
 
+/// The words of each directive of a snippet; `None` if it has a block, or cannot be read.
+pub(crate) fn nginx_directives(snippet: &str) -> Option<Vec<Vec<String>>> {
+    let directive = |statement| match statement {
+        Statement::Directive(words) => Some(words),
+        Statement::BlockStart(_) | Statement::BlockEnd => None,
+    };
+    nginx_statements(snippet)?
+        .into_iter()
+        .map(directive)
+        .collect()
+}
+
 /// The position of the first character without a backslash that `ends` accepts, given the one
 /// before it.
 fn unescaped_position(text: &str, ends: impl Fn(char, char) -> bool) -> Option<usize> {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use ring::rand::SystemRandom;
 
-use super::limits::{BCRYPT_COST_MAX, PASSWORD_BYTES_MAX, VERIFIED_PASSWORDS_MAX};
+use crate::proxy::limits::{BCRYPT_COST_MAX, PASSWORD_BYTES_MAX, VERIFIED_PASSWORDS_MAX};
 
 /// The rounds of `$apr1$`.
 const MD5_ROUNDS: usize = 1000;
