@@ -385,6 +385,27 @@ async fn enter_dependencies(
     found
 }
 
+/// Turns doubts into notes if the gateway has just seen only fast answers of the pods.
+fn dismiss_if_healthy(
+    inquiry: &mut Inquiry,
+    found: &mut Vec<Candidate>,
+    is_doubt: fn(&Finding) -> bool,
+) {
+    let traffic = &inquiry.own_traffic;
+    // A namespace has pods to which no route leads.
+    if traffic.is_empty()
+        || !traffic.iter().all(|t| traffic::is_healthy(t))
+        || inquiry.subject_kind() == "Namespace"
+    {
+        return;
+    }
+    let dismissed = Vec::from_iter(found.extract_if(.., |c| is_doubt(&c.finding)));
+    let notes = dismissed
+        .iter()
+        .map(|c| format!("its requests are fast, but {}", c.finding.message));
+    inquiry.notes.extend(notes.take(FURTHER_FINDINGS_MAX));
+}
+
 /// A dependency is the cause only of something that was seen to suffer. Also returns the pods of
 /// all dependencies.
 async fn judge_dependencies(
@@ -433,12 +454,8 @@ async fn judge_dependencies(
         candidate.rank = Rank::Dependency;
     }
     // A dependency that the requests do not need, or that is fast enough for them.
-    let traffic = &inquiry.own_traffic;
-    if symptom.is_none() && !traffic.is_empty() && traffic.iter().all(|t| traffic::is_healthy(t)) {
-        let note = |c: Candidate| format!("its requests are fast, but {}", c.finding.message);
-        inquiry
-            .notes
-            .extend(found.drain(..).take(FURTHER_FINDINGS_MAX).map(note));
+    if symptom.is_none() {
+        dismiss_if_healthy(inquiry, &mut found, |_| true);
     }
     (found, all)
 }
@@ -499,6 +516,7 @@ async fn candidates(inquiry: &mut Inquiry, outcome: &Outcome) -> (Vec<Candidate>
     let mut findings = found.iter().map(|c| &c.finding).chain(earlier);
     let symptom = findings.find_map(|finding| finding.evidence.symptom);
     found.extend(judge_loads(inquiry, &pods, symptom == Some(Symptom::Slowness)).await);
+    dismiss_if_healthy(inquiry, &mut found, |f| f.evidence.is_wait_unmeasured);
     if subject == "PersistentVolumeClaim" {
         found.retain(|candidate| candidate.finding.evidence.is_about_disk);
         return (found, symptom);

@@ -172,6 +172,9 @@ async fn a_wait_that_cannot_be_measured_is_a_cause_if_the_requests_show_it() {
     };
     shop.answer("web-1", &load(&[unwatched], 100));
     shop.expect("svc/web", Unknown, &["short-lived"]).await;
+    set_traffic(&shop, 200, vec![slot(10, 20, 0)]);
+    shop.expect("svc/web", NoFault, &["its requests are fast, but"])
+        .await;
     // The requests were slow before the node was busy.
     set_traffic(
         &shop,
