@@ -3,7 +3,7 @@
 //! ```sh
 //! tar -xf src/master/import/fixtures/stores.tar.zst -C DIR
 //! large_store fill DIR/kine/state.db 100000 [http://ADDRESS-OF-AN-EMPTY-ETCD]
-//! large_store import SOURCE DIR/kine/encryption.yaml NEW-DIR
+//! large_store import|survey SOURCE DIR/kine/encryption.yaml NEW-DIR
 //! ```
 //!
 //! `fill` adds copies of the fixture's objects to kine's file, and then puts all its keys into the
@@ -46,8 +46,8 @@ fn main() -> Result {
             fill(file.as_ref(), count.parse()?)?;
             tokio::runtime::Runtime::new()?.block_on(copy_to_etcd(file.as_ref(), etcd))
         }
-        ["import", source, encryption, dir] => {
-            time_import(source, encryption.as_ref(), dir.as_ref())
+        [step @ ("import" | "survey"), source, encryption, dir] => {
+            time(step, source, encryption.as_ref(), dir.as_ref())
         }
         _ => Err("the usage is at the top of large_store.rs".into()),
     }
@@ -132,7 +132,7 @@ async fn copy_to_etcd(file: &Path, url: &str) -> Result {
     Ok(())
 }
 
-fn time_import(source: &str, encryption: &Path, dir: &Path) -> Result {
+fn time(step: &str, source: &str, encryption: &Path, dir: &Path) -> Result {
     let source = match Vec::from_iter(source.split(','))[..] {
         [url, ca, cert, key] => Source::EtcdServer(EtcdServer {
             url: url.into(),
@@ -157,19 +157,13 @@ fn time_import(source: &str, encryption: &Path, dir: &Path) -> Result {
     let old = OldStore::open(&source, OldEncryption::read(encryption)?, dir)?;
     println!("open: {:.1?}, {:?}", start.elapsed(), old.facts());
     let start = Instant::now();
-    let survey = old.survey()?;
-    println!(
-        "survey: {:.1?}, {:?}, {:?}",
-        start.elapsed(),
-        survey.blockers,
-        survey.remarks
-    );
-    let start = Instant::now();
+    if step == "survey" {
+        let survey = old.survey()?;
+        println!("survey: {:.1?}, {survey:#?}", start.elapsed());
+        return Ok(());
+    }
     let imported = import(&old, &destination, |_| Edit::Keep, Vec::new())?;
     println!("import: {:.1?}, {imported:?}", start.elapsed());
-    println!(
-        "disk: {} MiB were asked for",
-        survey.disk_bytes_needed >> 20
-    );
+
     Ok(())
 }

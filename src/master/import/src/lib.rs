@@ -14,6 +14,7 @@ mod contents;
 mod encryption;
 mod error;
 mod findings;
+mod front_proxy;
 // Upstream's keys.
 mod layout;
 mod name;

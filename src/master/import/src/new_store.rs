@@ -21,7 +21,7 @@ use crate::name::{ObjectName, ResourceName};
 use crate::old_store::{Decoded, OldObject, OldStore, encode};
 use crate::scratch::check_free_space;
 use crate::survey::Claims;
-use crate::{layout, object};
+use crate::{front_proxy, layout, object};
 
 /// The master that gets the state.
 #[derive(Clone, Debug)]
@@ -171,7 +171,14 @@ impl ObjectWriter<'_> {
                     Decoded::LeftOut(_) => return Ok(()),
                     Decoded::Blocked(blocker) => return Err(ImportError::Blocked(blocker)),
                 };
-                match edit(&object) {
+                let edited = edit(&object);
+                let value = match &edited {
+                    Edit::Replace(value) => value,
+                    Edit::Keep | Edit::LeaveOut => &object.value,
+                };
+                let adapted = front_proxy::with_own_name(&object.name, value);
+                let adapted = adapted.filter(|_| !matches!(edited, Edit::LeaveOut));
+                match adapted.map_or(edited, Edit::Replace) {
                     _ if additions.contains_key(&object.name) => {}
                     Edit::Keep => {
                         self.write(&object, encoded, Revision(entry.revision), entry.ttl)?

@@ -116,6 +116,12 @@ fn only_a_torn_end_of_the_wal_is_tolerated() {
             .refusal("etcd-3.4/data")
             .contains("a record of its WAL is invalid")
     );
+    fixture.write(WAL, &wal[..last_write]);
+    assert!(
+        fixture
+            .refusal("etcd-3.4/data")
+            .contains("ends within a record: start etcd")
+    );
     fixture.write(WAL, []);
     assert!(
         fixture

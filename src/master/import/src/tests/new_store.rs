@@ -162,6 +162,32 @@ async fn objects_are_changed_left_out_and_added() {
     store.shutdown().await;
 }
 
+#[tokio::test]
+async fn extension_servers_of_k3s_accept_the_new_masters() {
+    let fixture = Fixture::new();
+    let name = "extension-apiserver-authentication";
+    let config_map = json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "kube-system", "name": name},
+        "data": {"requestheader-allowed-names": r#"["system:auth-proxy"]"#},
+    });
+    fixture.put_object_in_kine(
+        &format!("/registry/configmaps/kube-system/{name}"),
+        &config_map,
+    );
+    let (old, destination) = (fixture.open("kine/state.db"), fixture.destination());
+    import(&old, &destination, |_| Edit::Keep, Vec::new()).expect("imported");
+    let tasks = Tasks::default();
+    let store = open(&destination, &tasks).await;
+    let data = &stored_objects(&*store)[&format!("ConfigMap kube-system/{name}")]["data"];
+    let names = json!([
+        "system:auth-proxy",
+        kontiki_pki::ca::FRONT_PROXY_COMMON_NAME
+    ]);
+    assert_eq!(data["requestheader-allowed-names"], names.to_string());
+    tasks.stop().await;
+    store.shutdown().await;
+}
+
 #[test]
 fn a_failed_or_interrupted_import_leaves_no_store_and_can_be_repeated() {
     let fixture = Fixture::new();

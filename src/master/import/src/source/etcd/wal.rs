@@ -109,7 +109,7 @@ fn read_file(path: &Path, is_last: bool, crc: &mut Option<u32>, tail: &mut Tail)
             break;
         }
         if frame_bytes > (length - offset).min(ENTRIES_BYTES_MAX) {
-            return Err(bad_record());
+            return Err(SourceProblem::NotReplayable("ends within a record").into());
         }
         let mut frame = vec![0; frame_bytes as usize];
         reader.read_exact(&mut frame)?;
