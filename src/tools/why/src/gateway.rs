@@ -61,7 +61,7 @@ pub(crate) async fn explain(
 pub(crate) fn refusal(message: &str) -> Finding {
     Finding::cause(
         message,
-        "The gateway enforces the annotations nginx.ingress.kubernetes.io/auth-type (basic) and allowlist-source-range. For other restrictions, keep their controller, or put a proxy in front of the application.",
+        "The gateway enforces the annotations nginx.ingress.kubernetes.io/auth-type (basic), auth-url and allowlist-source-range. For other restrictions, keep their controller, or put a proxy in front of the application.",
     )
 }
 

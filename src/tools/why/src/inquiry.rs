@@ -189,7 +189,7 @@ impl Explanation {
     /// is one already.
     pub fn add_outdated_image(&mut self, image: &RunningImage) {
         let message = format!(
-            "the pod {} runs an earlier image than the one that was last pushed as {}",
+            "the pod {} runs an image with another digest than the one that was last pushed as {}",
             image.pod, image.name
         );
         match self.finding.verdict {

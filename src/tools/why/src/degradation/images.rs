@@ -8,15 +8,16 @@ use crate::objects::Pod;
 /// An answer lists so many images.
 const IMAGES_MAX: usize = 16;
 
-/// The name, the image and the image's ID of each running container that names a tag.
+/// The name, the image and the image's ID of each running container that pulls a tag.
 fn tagged(pod: &Pod) -> impl Iterator<Item = (&str, &str, &str)> {
     pod.status().lasting_containers().filter_map(|status| {
         let name = status.name().get();
-        let image = pod
-            .containers()
-            .find(|c| c.name().get() == name)?
-            .image()
-            .get();
+        let container = pod.containers().find(|c| c.name().get() == name)?;
+        // An import can give the same image another digest than a push.
+        if container.image_pull_policy().get() == "Never" {
+            return None;
+        }
+        let image = container.image().get();
         let id = status.image_id().get();
         let counts = status.state().running().is_set() && !image.contains('@') && !id.is_empty();
         counts.then_some((name, image, id))

@@ -129,8 +129,12 @@ async fn an_unused_successor_of_a_config_map_is_named() {
 
 #[tokio::test]
 async fn pods_of_one_workload_with_different_images_are_stale() {
-    for (id, verdict) in [("app@sha256:1", NoFault), ("app@sha256:2", Cause)] {
-        let shop = Shop::new(json!({"image": "app:latest"}));
+    for (id, policy, verdict) in [
+        ("app@sha256:1", "Always", NoFault),
+        ("app@sha256:2", "Always", Cause),
+        ("app@sha256:2", "Never", NoFault),
+    ] {
+        let shop = Shop::new(json!({"image": "app:latest", "imagePullPolicy": policy}));
         shop.edit(known::pods(), "web-1", |pod| {
             pod["status"]["containerStatuses"][0]["imageID"] = "app@sha256:1".into();
         });
