@@ -16,5 +16,6 @@ mod network;
 mod operator;
 mod pages;
 mod settings;
+mod takeover;
 mod volumes;
 mod whole_node;

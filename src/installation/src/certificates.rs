@@ -141,7 +141,8 @@ impl MasterCertificates {
             client: true,
             ..CertificateProfile::default()
         };
-        let client = pki.load_or_issue_identity("apiserver-kubelet-client", &profile)?;
+        let ca = pki.keys().kubelet_client_ca()?;
+        let client = pki.load_or_issue(&ca, "apiserver-kubelet-client", &profile)?;
         self.kubelet_client.replace(&client)?;
         // This user has no permissions of its own: extension servers accept the users that it names
         // in request headers.

@@ -50,6 +50,14 @@ pub async fn check_software(role: MachineRole, config: &KontikiConfig) -> Result
             "the service {other} runs a kubelet on this machine, and two of them would remove each other's pods and rules. Uninstall it first; nothing was changed"
         );
     }
+    check_programs(config).await
+}
+
+/// Checks the programs with which a node runs pods.
+///
+/// # Errors
+/// The message says what to install.
+pub async fn check_programs(config: &KontikiConfig) -> Result<()> {
     let missing = missing_packages(config);
     ensure!(
         missing.is_empty(),

@@ -19,9 +19,13 @@ use kontiki_updater::UpdaterDirs;
 use crate::config::{DEFAULT_FILE, KontikiConfig, is_node_image};
 use crate::{kubelet_dir, volumes_dir};
 
+/// The file in the data directory with the steps of a takeover. A reset keeps it, and with it the
+/// way back.
+pub const TAKEOVER_JOURNAL: &str = "takeover.json";
 /// A node writes one of these before it creates a directory in its data directory.
-const FIRST_DATA_FILES: [&str; 7] = [
+const FIRST_DATA_FILES: [&str; 8] = [
     "made-by-make-up",
+    TAKEOVER_JOURNAL,
     "cluster.json",
     "cluster.copy.json",
     "containerd.log",

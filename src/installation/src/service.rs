@@ -336,7 +336,11 @@ pub async fn first_active<'a>(units: &[&'a str]) -> Option<&'a str> {
     units.get(position).copied()
 }
 
-async fn systemctl(arguments: &[&str]) -> Result<String> {
+/// Runs `systemctl`, and returns its output.
+///
+/// # Errors
+/// It fails; the message has its error.
+pub async fn systemctl(arguments: &[&str]) -> Result<String> {
     run("systemctl", arguments).await
 }
 

@@ -335,6 +335,7 @@ async fn start_components(
         kubelet_credentials: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),
             ca_pem: cluster_keys.derived_cas_pem(Ca::kubelet_serving_ca)?,
+            cluster_ca_pem: cluster_keys.ca_cert_pem.clone(),
         }),
         front_proxy_ca_pem: cluster_keys.derived_cas_pem(Ca::front_proxy_ca)?,
         front_proxy_certificate: certificates.front_proxy.clone(),

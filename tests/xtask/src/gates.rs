@@ -12,7 +12,7 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 12] = [
+const PARTS: [&str; 13] = [
     "doc",
     "podprograms",
     "host",
@@ -20,6 +20,7 @@ const PARTS: [&str; 12] = [
     "kernel",
     "lifecycle",
     "volumes",
+    "takeover",
     "image",
     "arm64",
     "container",
@@ -152,6 +153,13 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
             xtask::artefacts::postgresql_image()?;
             xtask::artefacts::seaweedfs()?;
             xtask::artefacts::restic()?;
+            Some(build_release()?)
+        }
+        "takeover" => {
+            command("tests/scripts/setup", "iptables:iptables openssl:openssl").run()?;
+            xtask::artefacts::postgresql_image()?;
+            xtask::artefacts::kubernetes()?;
+            xtask::artefacts::kine()?;
             Some(build_release()?)
         }
         // Older distributions need the binary of a release, which asks for an older glibc.

@@ -21,6 +21,16 @@ choice! {
 }
 
 choice! {
+    /// What answers at the address of the cluster's DNS.
+    pub enum DnsServer as "NAME" {
+        /// The agent of each node.
+        Kontiki = "kontiki",
+        /// The endpoints of the Service that has the address.
+        None = "none",
+    }
+}
+
+choice! {
     /// How packets reach pods of other nodes.
     #[derive(Default)]
     pub enum NetworkMode as "MODE" {
@@ -92,6 +102,9 @@ crate::settings! {
         /// DNS domain of the cluster
         #[setting(Cluster, Never, form(forms::dns_name), shown_as("DOMAIN"))]
         pub domain: String = "cluster.local",
+        /// DNS server: kontiki, or none for one that you run behind a Service with the DNS address
+        #[setting(Cluster, Restart)]
+        pub dns: DnsServer = "kontiki",
         /// Pod network: kontiki, or none for a CNI plugin that you install
         #[setting(Cluster, Restart)]
         pub cni: Cni = "kontiki",

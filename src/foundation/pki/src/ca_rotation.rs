@@ -79,8 +79,17 @@ impl ClusterKeys {
                 keys.rotated.former.insert(0, former);
                 keys.keep_cross_certificates(CROSS_CERTIFICATES_MAX);
             }
-            Some(_) if is_stolen => keys.keep_cross_certificates(0),
-            Some(_) => {}
+            Some(_) => {
+                if is_stolen {
+                    keys.keep_cross_certificates(0);
+                }
+                let inherited = keys.rotated.inherited.take().map(|ca| FormerCa {
+                    front_proxy_cert_pem: ca.cert_pem.clone(),
+                    cert_pem: ca.cert_pem,
+                    cross_cert_pem: None,
+                });
+                keys.rotated.former.extend(inherited);
+            }
         }
         Ok(keys)
     }
@@ -133,8 +142,9 @@ impl ClusterKeys {
     pub fn trust(&self) -> ClusterTrust {
         let other = self.rotated.other.as_ref().map(|o| o.ca_cert_pem.as_str());
         let former = self.rotated.former.iter();
+        let inherited = self.rotated.inherited.as_ref().map(|ca| &*ca.cert_pem);
         ClusterTrust {
-            ca_pem: bundle(&self.ca_cert_pem, other),
+            ca_pem: bundle(&bundle(&self.ca_cert_pem, other), inherited),
             former_pins: former.flat_map(|f| public_key_pins(&f.cert_pem)).collect(),
             generation: self.ca().map_or(1, |ca| ca.generation()),
         }

@@ -57,6 +57,18 @@ pub(crate) struct RotatedCas {
     pub(crate) other: Option<OtherCas>,
     /// The newest first.
     pub(crate) former: Vec<FormerCa>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) inherited: Option<InheritedClientCa>,
+}
+
+/// A second CA, with which k3s has issued client certificates before a takeover. It is trusted
+/// until a rotation ends, and its key is not kept.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub(crate) struct InheritedClientCa {
+    pub(crate) cert_pem: String,
+    /// Its certificate for the cluster's CA.
+    pub(crate) cross_cert_pem: String,
 }
 
 /// The CAs that are trusted during a rotation, and do not issue.
@@ -348,7 +360,7 @@ impl ClusterKeys {
         })
     }
 
-    fn check(&self) -> Result<(), Error> {
+    pub(crate) fn check(&self) -> Result<(), Error> {
         Ca::from_pem(&self.ca_cert_pem, &self.ca_key_pem)?;
         Ca::from_pem(&self.peer_ca_cert_pem, &self.peer_ca_key_pem)?;
         check_service_account_key(&self.service_account_key_pem)

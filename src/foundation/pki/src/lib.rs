@@ -18,6 +18,7 @@ mod derived_ca;
 pub mod ecdsa;
 pub mod encryption;
 pub mod files;
+mod inherited;
 pub mod kubeconfig;
 mod master_pki;
 mod peer_key;
@@ -40,6 +41,7 @@ pub use ca::{
 pub use ca_rotation::ClusterTrust;
 pub use cluster_keys::{ClusterKeys, RotationPhase};
 pub use encryption::{EncryptionKey, WrappingKey};
+pub use inherited::inherited_key_id;
 pub use master_pki::Pki;
 pub use peer_key::{PeerKey, PeerKeyFiles};
 pub use revocation::{Revocation, RevocationList};

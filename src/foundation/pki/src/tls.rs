@@ -357,6 +357,13 @@ fn anonymous_client(
     Ok(config)
 }
 
+/// Lets a client accept every certificate of the server.
+pub fn without_verification(mut config: ClientConfig) -> ClientConfig {
+    let verifier = Arc::new(KeyVerifier { pin: None });
+    config.dangerous().set_certificate_verifier(verifier);
+    config
+}
+
 /// As [`client`], with a certificate that can be replaced.
 ///
 /// # Errors

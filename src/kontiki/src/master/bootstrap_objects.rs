@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
 use kontiki_cli::{JoinRole, TokenSpec, token_secret};
-use kontiki_config::NetworkMode;
+use kontiki_config::{DnsServer, NetworkMode};
 use kontiki_installation::version::VERSION;
 use kontiki_installation::{KontikiConfig, certificates};
 use kontiki_join::bootstrap_object::{ApplyMode, BootstrapObject};
@@ -54,12 +54,14 @@ pub(crate) fn objects(
             mode: ApplyMode::CreateOnce,
         }
     }));
-    objects.push(BootstrapObject {
+    // During a takeover, the existing Service leads the former kubelets' pods to CoreDNS.
+    let has_dns = config.network.dns == DnsServer::Kontiki;
+    objects.extend(has_dns.then(|| BootstrapObject {
         resource: known::services(),
         namespace: NAMESPACE,
         object: dns_service(config),
-        mode: ApplyMode::ReconcileField("metadata"),
-    });
+        mode: ApplyMode::EnsureExists,
+    }));
     objects.push(BootstrapObject {
         resource: known::storageclasses(),
         namespace: "",

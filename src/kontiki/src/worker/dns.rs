@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use anyhow::Result;
 use kontiki_base::{Metrics, Tasks};
+use kontiki_config::DnsServer;
 use kontiki_dns::{Dns, DnsConfig};
 use kontiki_installation::KontikiConfig;
 use kontiki_installation::dns_sockets::{self, LISTEN_PORT};
@@ -20,7 +21,10 @@ pub(super) fn local_vips(config: &KontikiConfig) -> Vec<LocalVip> {
         port: SERVICE_PORT,
         target_port: LISTEN_PORT,
     };
-    vec![vip(Protocol::Udp), vip(Protocol::Tcp)]
+    match config.network.dns {
+        DnsServer::Kontiki => vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
+        DnsServer::None => Vec::new(),
+    }
 }
 
 /// Starts the server, after the service proxy has assigned its address.
@@ -30,6 +34,10 @@ pub(super) async fn start(
     tasks: &Tasks,
     metrics: &Metrics,
 ) -> Result<()> {
+    if config.network.dns == DnsServer::None {
+        dns_sockets::release(config);
+        return Ok(());
+    }
     let dns = DnsConfig {
         domain: config.network.domain.clone(),
         resolv_conf: config.kubelet.resolv_conf.clone(),

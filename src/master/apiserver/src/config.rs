@@ -112,6 +112,35 @@ pub struct KubeletAccess {
     pub certificate: ReloadableCertificate,
     /// The CA that signed the kubelets' serving certificates.
     pub ca_pem: String,
+    /// The CA that [`FormerKubeletCa::Cluster`] stands for.
+    pub cluster_ca_pem: String,
+}
+
+/// How the former API server has verified the kubelet of a Node that is being taken over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FormerKubeletCa {
+    /// With the cluster's CA, as in k3s.
+    Cluster,
+    /// Not at all, as with kubeadm, whose kubelets sign their own certificates.
+    None,
+}
+
+impl FormerKubeletCa {
+    /// The label of the Node. A kubelet cannot set one with this prefix.
+    pub const LABEL: &str = "node-restriction.kubernetes.io/kontiki-former-kubelet-ca";
+
+    /// The value of the label.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            FormerKubeletCa::Cluster => "cluster",
+            FormerKubeletCa::None => "none",
+        }
+    }
+
+    pub(crate) fn parse(label: &str) -> Option<FormerKubeletCa> {
+        let all = [FormerKubeletCa::Cluster, FormerKubeletCa::None];
+        all.into_iter().find(|ca| ca.as_str() == label)
+    }
 }
 
 impl ApiServerConfig {

@@ -38,8 +38,9 @@ pub use admission::{
     AdmissionConfiguration, AdmissionConfigurationError, PluginSelectionError, SizeLimit,
 };
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
-pub use config::{ApiServerConfig, DashboardFiles, Explain, KubeletAccess};
+pub use config::{ApiServerConfig, DashboardFiles, Explain, FormerKubeletCa, KubeletAccess};
 pub use egress::kubelet_connection::KubeletConnection;
+pub use engine::OBJECT_BYTES_MAX;
 pub use engine::fence::Leader;
 pub use engine::write::STORE_EVENT_SOURCE;
 pub use kinds::kind::built_in_resources;

@@ -172,6 +172,7 @@ async fn start_configured(
         kubelet_credentials: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),
             ca_pem: pki.ca().cert_pem().to_owned(),
+            cluster_ca_pem: front_proxy_ca.cert_pem().to_owned(),
         }),
         front_proxy_ca_pem: front_proxy_ca.cert_pem().to_owned(),
         front_proxy_certificate: ReloadableCertificate::new(&front_proxy).expect("it is usable"),

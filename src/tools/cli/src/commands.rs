@@ -47,6 +47,7 @@ commands! {
     Leave(host::leave::LeaveCommand),
     Recover(host::recover::RecoverCommand),
     Reset(host::reset::ResetCommand),
+    #[command(subcommand)] Takeover(host::takeover::TakeoverCommand),
     #[command(subcommand)] Config(host::config::ConfigCommand),
     Doctor(host::doctor::DoctorCommand),
     #[command(subcommand)] Image(host::image::ImageCommand),

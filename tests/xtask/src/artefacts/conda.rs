@@ -1,4 +1,5 @@
-//! Terraform, its providers, an emulator of AWS, a server of S3 and restic, from conda-forge.
+//! Terraform, its providers, an emulator of AWS, a server of S3, restic and upstream's programs,
+//! from conda-forge.
 
 use std::path::PathBuf;
 
@@ -28,6 +29,13 @@ pub fn seaweedfs() -> Result<PathBuf> {
 /// A directory with `bin/restic`.
 pub fn restic() -> Result<PathBuf> {
     install("restic=0.18.1")
+}
+
+/// A directory with upstream's programs, kubeadm, etcd, CoreDNS and Helm in `bin`.
+pub fn kubernetes() -> Result<PathBuf> {
+    install(
+        "kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd=3.4 coredns=1.8 kubernetes-helm=4",
+    )
 }
 
 fn install(packages: &str) -> Result<PathBuf> {

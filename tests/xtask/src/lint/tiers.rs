@@ -34,7 +34,7 @@ impl Row<'_> {
     fn may_link_raft(&self, apiserver_tier: u32) -> bool {
         matches!(
             self.name,
-            "storage" | "apiserver" | "installation" | "envtest" | "cli" | "kontiki"
+            "storage" | "apiserver" | "installation" | "envtest" | "takeover" | "cli" | "kontiki"
         ) || self.folder == "tests"
             || (self.folder == "master" && self.tier > apiserver_tier)
     }
@@ -81,7 +81,7 @@ pub(super) fn check(files: &Files, members: &[Member]) -> Result<Vec<String>> {
             } else if used.name == "raft" && !user.may_link_raft(apiserver_tier) {
                 findings.push(format!(
                     "{dir}: only `storage`, `apiserver`, higher tiers in `master/`, `installation`, \
-                     `envtest`, `cli`, `kontiki` and tests may link `raft`"
+                     `envtest`, `takeover`, `cli`, `kontiki` and tests may link `raft`"
                 ));
             }
         }

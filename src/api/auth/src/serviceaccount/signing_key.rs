@@ -55,7 +55,11 @@ pub(super) struct SigningKey {
 impl SigningKey {
     /// Reads a key in PEM; see [`SigningKey::from_pkcs8`].
     pub(super) fn from_pem(pem: &str) -> Result<SigningKey, kontiki_pki::Error> {
-        SigningKey::from_pkcs8(kontiki_pki::tls::private_key(pem)?.secret_der())
+        let mut key = SigningKey::from_pkcs8(kontiki_pki::tls::private_key(pem)?.secret_der())?;
+        if let Some(id) = kontiki_pki::inherited_key_id(pem) {
+            id.clone_into(&mut key.id);
+        }
+        Ok(key)
     }
 
     /// Reads a key in PKCS #8: ECDSA P-256, or RSA with 2048, 3072 or 4096 bits.

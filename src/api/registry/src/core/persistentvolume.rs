@@ -86,7 +86,11 @@ impl Strategy for PersistentVolume {
                 .opt()
         });
         let [new, old] = [new, old].map(|volume| core_v1::PersistentVolume::of(volume).spec());
-        update::validate(&mut errors, new, old, to.is_some() && to != from);
+        let change = update::NodeChange {
+            is_moving: to.is_some() && to != from,
+            is_adopted: to.is_some() && from.is_none(),
+        };
+        update::validate(&mut errors, new, old, change);
         errors
     }
 

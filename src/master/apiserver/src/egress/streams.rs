@@ -21,7 +21,7 @@ use kontiki_base::Tasks;
 use kontiki_listener::HttpRequest;
 use rustls::ClientConfig;
 
-use crate::config::KubeletAccess;
+use crate::config::{FormerKubeletCa, KubeletAccess};
 use crate::egress::tunnels::Tunnels;
 use crate::engine::request::ResourcePath;
 use crate::server::body::{Body, BodyError};
@@ -51,23 +51,51 @@ pub(crate) struct StreamProxy {
 /// The TLS configurations for forwarded requests.
 pub(crate) struct StreamTls {
     /// For kubelets, with mutual TLS; `None` if this server has no client certificate.
-    kubelets: Option<Arc<ClientConfig>>,
+    kubelets: Option<KubeletTls>,
     /// For all other servers. It presents no client certificate, because users choose the peer and
     /// could misuse the certificate there.
     unverified: Arc<ClientConfig>,
 }
 
+/// The configurations for kubelets, by what is trusted.
+struct KubeletTls {
+    own_ca: Arc<ClientConfig>,
+    also_cluster_ca: Arc<ClientConfig>,
+    unverified: Arc<ClientConfig>,
+}
+
+impl KubeletTls {
+    fn new(access: &KubeletAccess, alpn: &[&str]) -> Result<KubeletTls, kontiki_pki::Error> {
+        let trusting = |ca_pem: &str| {
+            kontiki_pki::tls::client_with_reloadable_cert(&access.certificate, ca_pem, alpn)
+        };
+        let both = format!("{}\n{}", access.ca_pem, access.cluster_ca_pem);
+        // Each has its own session cache, so that no unverified session is resumed as a verified
+        // one.
+        let unverified = kontiki_pki::tls::without_verification(trusting(&access.ca_pem)?);
+        Ok(KubeletTls {
+            own_ca: Arc::new(trusting(&access.ca_pem)?),
+            also_cluster_ca: Arc::new(trusting(&both)?),
+            unverified: Arc::new(unverified),
+        })
+    }
+
+    fn select(&self, former: Option<FormerKubeletCa>) -> &Arc<ClientConfig> {
+        match former {
+            None => &self.own_ca,
+            Some(FormerKubeletCa::Cluster) => &self.also_cluster_ca,
+            Some(FormerKubeletCa::None) => &self.unverified,
+        }
+    }
+}
+
 impl StreamTls {
     pub(crate) fn new(kubelets: Option<&KubeletAccess>) -> Result<StreamTls, kontiki_pki::Error> {
         let alpn = ["http/1.1"];
-        let kubelets = kubelets
-            .map(|a| {
-                kontiki_pki::tls::client_with_reloadable_cert(&a.certificate, &a.ca_pem, &alpn)
-            })
-            .transpose()?;
+        let kubelets = kubelets.map(|access| KubeletTls::new(access, &alpn));
         let others = kontiki_pki::tls::client_without_verification(&alpn)?;
         Ok(StreamTls {
-            kubelets: kubelets.map(Arc::new),
+            kubelets: kubelets.transpose()?,
             unverified: Arc::new(others),
         })
     }
@@ -77,7 +105,7 @@ impl StreamTls {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StreamBackend {
     /// The kubelet of the node.
-    Kubelet,
+    Kubelet(Option<FormerKubeletCa>),
     /// Another port of the node.
     OtherNodePort,
     /// A pod on the node.

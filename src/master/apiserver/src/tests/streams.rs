@@ -8,7 +8,7 @@ use http::Method;
 use http::header::{LOCATION, SEC_WEBSOCKET_PROTOCOL};
 use kontiki_base::Tasks;
 use kontiki_json::{Value, json};
-use kontiki_pki::CertificateProfile;
+use kontiki_pki::{Ca, CertificateProfile};
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -21,9 +21,13 @@ use super::{CONFIGMAPS, DEADLINE, TestApiServer, start_apiserver};
 
 /// Starts a kubelet that answers every request with a log of two lines, and returns its port.
 async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> u16 {
+    start_fake_kubelet_of(c.pki.ca(), c, tasks).await
+}
+
+async fn start_fake_kubelet_of(ca: &Ca, c: &TestApiServer, tasks: &Tasks) -> u16 {
     let localhost = "127.0.0.1".parse().expect("an address");
     let profile = CertificateProfile::server("system:node:n1", &["n1".into()], &[localhost]);
-    let identity = c.pki.ca().issue(&profile).expect("a certificate");
+    let identity = ca.issue(&profile).expect("a certificate");
     let tls = kontiki_pki::tls::server(&identity, c.pki.ca().cert_pem(), &["http/1.1"]);
     let acceptor = TlsAcceptor::from(Arc::new(tls.expect("a configuration")));
     let listener = TcpListener::bind((localhost, 0)).await;
@@ -31,7 +35,9 @@ async fn start_fake_kubelet(c: &TestApiServer, tasks: &Tasks) -> u16 {
     let port = listener.local_addr().expect("bound").port();
     tasks.spawn_transient("kubelet", async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let mut stream = acceptor.accept(stream).await.expect("TLS");
+            let Ok(mut stream) = acceptor.accept(stream).await else {
+                continue;
+            };
             let mut request = [0; 4096];
             let n = stream.read(&mut request).await.expect("a request");
             let request = String::from_utf8_lossy(&request[..n]).to_lowercase();
@@ -133,6 +139,30 @@ async fn logs_are_streamed_over_websocket() {
     assert_eq!(chosen.as_deref(), Some("base64.binary.k8s.io"));
     assert_eq!(messages[1], Message::text("b25lCnR3bwo="));
     c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_former_kubelet_is_verified_as_the_label_of_its_node_says() {
+    const NODE: &str = "/api/v1/nodes/n1";
+    for (is_of_cluster, expected) in [(true, [500, 200, 200]), (false, [500, 500, 200])] {
+        let (c, tasks) = (start_apiserver().await, Tasks::default());
+        // The test's server has the first as its `cluster_ca_pem`.
+        let ca = match is_of_cluster {
+            true => c.pki.ca().front_proxy_ca(),
+            false => Ca::create("self-signed"),
+        };
+        let port = start_fake_kubelet_of(&ca.expect("a CA"), &c, &tasks).await;
+        c.create_node_and_pod(port).await;
+        for (label, expected) in ["", "cluster", "none"].into_iter().zip(expected) {
+            let mut node = c.send_as_admin(Method::GET, NODE, Value::Null).await.json();
+            node["metadata"]["labels"] = json!({crate::FormerKubeletCa::LABEL: label});
+            assert_eq!(c.send_as_admin(Method::PUT, NODE, node).await.status, 200);
+            let log = "/api/v1/namespaces/default/pods/web/log";
+            let response = c.send_as_admin(Method::GET, log, Value::Null).await;
+            assert_eq!(response.status, expected, "{label}");
+        }
+        c.tasks.stop().await;
+    }
 }
 
 #[tokio::test]

@@ -19,6 +19,9 @@ use crate::runtime::labels::{GRACE_PERIOD_ANNOTATION, STOP_ANNOTATION};
 /// The minimum time between SIGTERM and SIGKILL, even if the grace period is used up.
 const SIGTERM_GRACE_MIN: Duration = Duration::from_secs(2);
 
+/// The hook of a container that upstream's kubelet has started, before a takeover.
+const UPSTREAM_PRE_STOP_ANNOTATION: &str = "io.kubernetes.container.preStopHandler";
+
 /// The value of [`STOP_ANNOTATION`].
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -62,7 +65,13 @@ pub(crate) async fn stop_containers(runtime: &Runtime) {
     for container in containers {
         let text = container.annotations.get(STOP_ANNOTATION);
         let rules = text.and_then(|text| serde_json::from_str::<StopRules>(text).ok());
-        let rules = rules.unwrap_or_default();
+        let rules = rules.unwrap_or_else(|| {
+            let hook = container.annotations.get(UPSTREAM_PRE_STOP_ANNOTATION);
+            StopRules {
+                pre_stop: hook.and_then(|text| serde_json::from_str(text).ok()),
+                ..StopRules::default()
+            }
+        });
         let pod = groups[usize::from(rules.is_critical)].entry(container.pod_sandbox_id.clone());
         let stage = pod.or_default().entry(rules.order).or_default();
         stage.push((container, rules));

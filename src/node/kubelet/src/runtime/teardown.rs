@@ -4,13 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use kontiki_base::error_chain;
 use kontiki_host::cgroups::{CgroupError, Cgroups};
 
 use crate::pod::view::resources::kubepods_cgroup;
 use crate::runtime::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::runtime::graceful_stop;
+use crate::runtime::labels::{POD_NAME_LABEL, POD_NAMESPACE_LABEL};
 
 /// The time for killed processes to leave their control group.
 const CGROUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -49,6 +50,33 @@ pub async fn kill_pods(socket: &Path) -> Result<(), RuntimeError> {
     }))
     .await;
     Ok(())
+}
+
+/// Stops the containers of the pods in a namespace that have one of these names.
+///
+/// # Errors
+/// The runtime does not answer, or does not stop one.
+pub async fn stop_named_pods(
+    socket: &Path,
+    namespace: &str,
+    names: &[String],
+    grace_period: Duration,
+) -> Result<(), RuntimeError> {
+    let runtime = &Runtime::new(socket);
+    let selector = [(POD_NAMESPACE_LABEL.to_owned(), namespace.to_owned())];
+    let mut containers = runtime.containers_with_labels(selector.into()).await?;
+    containers.retain(|c| (c.labels.get(POD_NAME_LABEL)).is_some_and(|pod| names.contains(pod)));
+    let seconds = grace_period.as_secs().cast_signed();
+    let stops = (containers.into_iter()).map(|c| runtime.stop_container(c.id, seconds));
+    try_join_all(stops).await.map(drop)
+}
+
+/// The number of a runtime's sandboxes, in any state.
+///
+/// # Errors
+/// The runtime does not answer.
+pub async fn count_pods(socket: &Path) -> Result<usize, RuntimeError> {
+    Ok(Runtime::new(socket).sandboxes().await?.len())
 }
 
 async fn remove(runtime: &Runtime, id: String) -> Result<(), RuntimeError> {

@@ -13,4 +13,5 @@ pub(crate) mod recover;
 pub(crate) mod reset;
 pub(crate) mod server;
 pub(crate) mod snapshot;
+pub(crate) mod takeover;
 pub(crate) mod up;

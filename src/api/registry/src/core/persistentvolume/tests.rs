@@ -103,9 +103,14 @@ fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
     let mut errors = Errors::new();
     let [with, without] = [&with, &without].map(core_v1::PersistentVolumeSpec::of);
     let at = kontiki_api::field::Path::new("spec");
-    update::validate(&mut errors, with, without, false);
+    update::validate(&mut errors, with, without, update::NodeChange::default());
     assert!(errors.is_empty());
-    update::validate(&mut errors, without.reported_at(&at), with, false);
+    update::validate(
+        &mut errors,
+        without.reported_at(&at),
+        with,
+        update::NodeChange::default(),
+    );
     assert_eq!(
         error_paths(&errors),
         [
@@ -157,4 +162,35 @@ fn a_new_phase_gets_the_time_of_the_request_unless_the_client_sets_one() {
         PersistentVolume.prepare_for_status_update(&empty_cluster_context(), &mut new, &old);
         assert_eq!(new, in_phase("Bound", stored));
     }
+}
+
+#[test]
+fn a_directory_gets_another_path_only_when_it_is_adopted() {
+    let with_path = |path: &str, node: Option<&str>| {
+        let mut volume = volume();
+        let term = json!({"matchExpressions": [{"key": "k", "operator": "Exists"}]});
+        volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+        volume["spec"]["hostPath"] = Value::Null;
+        volume["spec"]["local"] = json!({"path": path});
+        if let Some(node) = node {
+            let name = kontiki_api::local_volumes::NODE_ANNOTATION;
+            volume["metadata"]["annotations"] = json!({name: node});
+        }
+        volume
+    };
+    let is_allowed = |new: Value, old: Value| {
+        (PersistentVolume.validate_update(&empty_cluster_context(), &new, &old)).is_empty()
+    };
+    assert!(is_allowed(
+        with_path("/new", Some("a")),
+        with_path("/old", None)
+    ));
+    assert!(!is_allowed(
+        with_path("/new", None),
+        with_path("/old", None)
+    ));
+    assert!(!is_allowed(
+        with_path("/new", Some("b")),
+        with_path("/old", Some("a"))
+    ));
 }

@@ -27,10 +27,11 @@ const BETA_TO_GA_LABELS: [(&str, &str); 5] = [
     ),
 ];
 
-/// Refuses changes of the immutable parts of the spec. A local volume that `is_moving` changes
-/// its node affinity.
-pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>, is_moving: bool) {
-    if source_of(spec, old) != source_of(old, old) {
+/// Refuses changes of the immutable parts of the spec.
+pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>, change: NodeChange) {
+    let was_directory = old.local().is_set() || old.host_path().is_set();
+    let is_adopted = change.is_adopted && was_directory && spec.local().is_set();
+    if !is_adopted && source_of(spec, old) != source_of(old, old) {
         let why = "spec.persistentvolumesource is immutable after creation";
         errors.push(Error::forbidden(
             &spec.error_path().child("persistentvolumesource"),
@@ -42,7 +43,7 @@ pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>, is_mo
     errors.check_immutable(top.volume_mode(), old.volume_mode());
     // Upstream's feature gate `MutablePVNodeAffinity` is alpha, and off by default.
     if old.node_affinity().is_set()
-        && !is_moving
+        && !change.is_moving
         && !is_same_affinity(spec.node_affinity(), old.node_affinity())
     {
         let why = "field is immutable, except for updating from beta label to GA";
@@ -52,6 +53,15 @@ pub(super) fn validate(errors: &mut Errors, spec: Spec<'_>, old: Spec<'_>, is_mo
     if old.volume_attributes_class_name().is_set() && !class.is_set() {
         errors.forbidden(class, "update from non-nil value to nil is forbidden");
     }
+}
+
+/// What an update does to the annotation that names the node of a provisioned local volume.
+#[derive(Clone, Copy, Default)]
+pub(super) struct NodeChange {
+    /// It names another node, so the affinity can change.
+    pub(super) is_moving: bool,
+    /// It is new, as after a takeover, so the directory can get another path.
+    pub(super) is_adopted: bool,
 }
 
 /// The spec with only its source. A CSI volume without a secret for expansion can get one.

@@ -45,7 +45,10 @@ pub(super) async fn dial(
         // A kubelet's certificate is checked against the node name, because the node itself reports
         // its address.
         let (tls, name) = match upstream.backend {
-            StreamBackend::Kubelet => (proxy.tls.kubelets.as_ref(), &upstream.node),
+            StreamBackend::Kubelet(former) => {
+                let kubelets = proxy.tls.kubelets.as_ref();
+                (kubelets.map(|tls| tls.select(former)), &upstream.node)
+            }
             StreamBackend::OtherNodePort | StreamBackend::Pod => {
                 (Some(&proxy.tls.unverified), &upstream.host)
             }
@@ -116,7 +119,7 @@ async fn dial_best_route(
 async fn dial_direct(upstream: &StreamUpstream) -> io::Result<Connection> {
     let found = tokio::net::lookup_host((upstream.host.as_str(), upstream.port)).await;
     let mut addresses: Vec<SocketAddr> = found?.collect();
-    if upstream.backend != StreamBackend::Kubelet {
+    if !matches!(upstream.backend, StreamBackend::Kubelet(_)) {
         addresses.retain(|a| is_remote(a.ip()));
         if addresses.is_empty() {
             return Err(io::Error::other("address not allowed"));

@@ -11,6 +11,7 @@ use kontiki_model::core_v1::{Node, NodeAddressType, Pod};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::{StreamBackend, StreamUpstream};
+use crate::config::FormerKubeletCa;
 use crate::egress::service_endpoints::{self, ServiceEndpoint};
 use crate::engine::request::{NODE_DIAGNOSTICS_PATHS, RequestQuery, ResourcePath};
 use crate::engine::{Engine, TargetObject};
@@ -204,9 +205,11 @@ pub(crate) fn kubelet_upstream(node: &Value, path: &str) -> Result<StreamUpstrea
         .and_then(|p| u16::try_from(p).ok())
         .filter(|p| *p != 0)
         .unwrap_or(KUBELET_PORT);
+    let labels = Node::of(node).metadata().labels();
+    let former_ca = FormerKubeletCa::parse(labels.entry(FormerKubeletCa::LABEL).get());
     Ok(StreamUpstream {
         node: object::name(node).to_owned(),
-        backend: StreamBackend::Kubelet,
+        backend: StreamBackend::Kubelet(former_ca),
         host: host.to_owned(),
         port,
         path: path.to_owned(),

@@ -1,6 +1,6 @@
 //! `kontiki history`: prints the changes of objects, and erases leaked values.
 
-pub(super) mod text;
+pub(crate) mod text;
 
 use anyhow::{Context, Result, bail};
 use http::Method;
@@ -118,7 +118,7 @@ async fn request(
 }
 
 /// The newest changes, as many as `query.limit` or else all, from as many pages as they take.
-pub(super) async fn read(client: &RestClient, query: &HistoryQuery) -> Result<HistoryPage> {
+pub(crate) async fn read(client: &RestClient, query: &HistoryQuery) -> Result<HistoryPage> {
     let wanted = query.limit.unwrap_or(usize::MAX);
     let mut all = HistoryPage {
         next: query.before,

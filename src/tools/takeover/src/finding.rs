@@ -1,0 +1,125 @@
+//! The lines of a plan.
+
+use std::fmt::Display;
+
+use anyhow::{Result, ensure};
+use serde::Serialize;
+
+/// The names that a line lists before it counts the others.
+const NAMES_MAX: usize = 8;
+
+/// What becomes of something.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub enum Outcome {
+    /// It goes on as it is.
+    CarriedOver,
+    /// A built-in takes its place, or it is not needed.
+    Replaced,
+    /// Its pods keep running.
+    KeepsRunning,
+    /// It behaves differently afterwards.
+    Changes,
+    /// It prevents the takeover.
+    Blocks,
+}
+
+/// One line of a plan.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Finding {
+    /// What becomes of the subject.
+    pub outcome: Outcome,
+    /// What it is about, as `--accept` names it.
+    pub subject: String,
+    /// The details, and for a blocker the remedy.
+    pub text: String,
+    /// Whether the administrator can accept the loss of a blocker.
+    pub is_acceptable: bool,
+    /// What the text only counts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub items: Vec<String>,
+}
+
+/// The lines of a plan.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(transparent)]
+pub struct Findings(Vec<Finding>);
+
+impl Findings {
+    /// Adds a line.
+    pub fn add(&mut self, outcome: Outcome, subject: impl Display, text: impl Display) {
+        self.0.push(Finding {
+            outcome,
+            subject: subject.to_string(),
+            text: text.to_string(),
+            is_acceptable: false,
+            items: Vec::new(),
+        });
+    }
+
+    /// Adds things that only the old components need to the line of a subject.
+    pub(crate) fn add_unneeded(&mut self, subject: &str, item: String) {
+        if !self.0.iter().any(|line| line.subject == subject) {
+            self.add(Outcome::Replaced, subject, "");
+        }
+        let mut lines = self.0.iter_mut();
+        let line = lines
+            .find(|line| line.subject == subject)
+            .expect("it was added");
+        line.items.push(item);
+        let count = line.items.len();
+        line.text = format!("{count} concern only the old components; `-o json` lists them");
+    }
+
+    /// Adds a blocker that the administrator can accept.
+    pub(crate) fn add_loss(&mut self, subject: impl Display, text: impl Display) {
+        self.add(Outcome::Blocks, subject, text);
+        self.0.last_mut().expect("it was added").is_acceptable = true;
+    }
+
+    /// Turns the blockers with these subjects into changes.
+    pub fn accept(&mut self, subjects: &[String]) {
+        let is_named = |finding: &&mut Finding| subjects.contains(&finding.subject);
+        for finding in self.0.iter_mut().filter(is_named) {
+            if std::mem::take(&mut finding.is_acceptable) {
+                finding.outcome = Outcome::Changes;
+            }
+        }
+    }
+
+    /// The lines with an outcome.
+    pub fn with(&self, outcome: Outcome) -> impl Iterator<Item = &Finding> {
+        self.0.iter().filter(move |line| line.outcome == outcome)
+    }
+
+    /// Checks that nothing blocks.
+    ///
+    /// # Errors
+    /// All blockers, each on a line.
+    pub fn check(&self) -> Result<()> {
+        let blockers = self.with(Outcome::Blocks);
+        let lines = Vec::from_iter(blockers.map(|b| format!("{}: {}", b.subject, b.details())));
+        ensure!(lines.is_empty(), "{}", lines.join("\n"));
+        Ok(())
+    }
+}
+
+impl Finding {
+    /// The text, with the option that accepts it.
+    pub fn details(&self) -> String {
+        match self.is_acceptable {
+            true => format!("{}. To go on without: --accept {}", self.text, self.subject),
+            false => self.text.clone(),
+        }
+    }
+}
+
+/// Lists the first names, and counts the others.
+pub(crate) fn names(all: impl IntoIterator<Item = impl Display>) -> String {
+    let mut all = all.into_iter();
+    let first = Vec::from_iter(all.by_ref().take(NAMES_MAX).map(|name| name.to_string()));
+    match all.count() {
+        0 => first.join(", "),
+        others => format!("{} and {others} more", first.join(", ")),
+    }
+}
