@@ -1,7 +1,7 @@
 //! Decrypts values with the old API server's EncryptionConfiguration.
 //!
-//! An encrypted value begins with `k8s:enc:PROVIDER:v1:KEY:`. All keys of that provider and name are
-//! tried, whichever resources they are configured for.
+//! An encrypted value begins with `k8s:enc:PROVIDER:v1:KEY:`. All keys of that provider and name
+//! are tried, whichever resources they are configured for.
 
 use std::fmt;
 use std::path::Path;

@@ -64,8 +64,8 @@ pub struct Imported {
 
 /// Creates the store of the destination with the old objects, as `edit` wants them.
 ///
-/// `additions` are further objects of a built-in kind, of a definition or of `kontiki.dev`. They get
-/// a UID, a creation time and defaults, and replace old objects of their names.
+/// `additions` are further objects of a built-in kind, of a definition or of `kontiki.dev`. They
+/// get a UID, a creation time and defaults, and replace old objects of their names.
 ///
 /// As in a restore, the store appears by one rename, after the membership record. After an
 /// interruption the master refuses to start, and the import can be repeated.
