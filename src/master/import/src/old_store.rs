@@ -194,6 +194,12 @@ impl OldStore {
         &self.facts
     }
 
+    /// Allows the import from a server of etcd. The caller has stopped all its API servers before
+    /// it has opened the store.
+    pub fn assume_idle(&mut self) {
+        self.facts.is_in_use = false;
+    }
+
     /// The object of this name. The core group and the namespace of cluster-scoped objects are
     /// empty.
     ///

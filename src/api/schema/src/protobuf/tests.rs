@@ -152,6 +152,15 @@ fn kinds_without_a_definition_round_trip() {
 }
 
 #[test]
+fn a_string_that_is_cut_within_a_character_is_read() {
+    let mut body = encode("v1", "Pod", &json!({"status": {"message": "cut~"}})).expect("encoded");
+    let at = body.iter().position(|byte| *byte == b'~').expect("found");
+    body[at] = 0xc3;
+    let pod = decode(&body).expect("decoded");
+    assert_eq!(pod["status"]["message"], "cut\u{fffd}");
+}
+
+#[test]
 fn errors() {
     let error = encode("example.com/v1", "Thing", &json!({})).unwrap_err();
     assert_eq!(

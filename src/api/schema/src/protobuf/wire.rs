@@ -85,10 +85,10 @@ impl<'a> Field<'a> {
         }
     }
 
+    /// Bytes that are not UTF-8 become U+FFFD, as in JSON. Upstream's kubelets send them in
+    /// termination messages.
     pub(super) fn string(self) -> Result<String, ProtobufError> {
-        let text = std::str::from_utf8(self.bytes()?);
-        text.map(str::to_owned)
-            .map_err(|_| ProtobufError::Malformed("a string is not UTF-8"))
+        Ok(String::from_utf8_lossy(self.bytes()?).into_owned())
     }
 
     /// The numbers of a packed list, or a single number.

@@ -97,17 +97,12 @@ pub fn has_pod_processes(cgroups: &dyn Cgroups, cgroup_root: &str) -> bool {
     usage.is_some_and(|usage| usage.tasks > 0)
 }
 
-/// Kills all processes of pods and removes the pods' control groups, and `cgroup_root` if it is
-/// empty then.
+/// Kills all processes of pods and removes the pods' control groups.
 ///
 /// # Errors
 /// A control group still has processes after the timeout.
 pub async fn remove_cgroups(cgroups: &dyn Cgroups, cgroup_root: &str) -> Result<(), CgroupError> {
-    kill_cgroup(cgroups, &kubepods_cgroup(cgroup_root)).await?;
-    if !cgroup_root.trim_matches('/').is_empty() {
-        cgroups.remove_if_empty(cgroup_root);
-    }
-    Ok(())
+    kill_cgroup(cgroups, &kubepods_cgroup(cgroup_root)).await
 }
 
 /// Kills the processes of a control group and of its children, and removes them all.

@@ -104,7 +104,7 @@ fn read_options(root: &Root, unit: &Unit) -> Result<Options> {
     let file = PathBuf::from(file.unwrap_or(CONFIG_FILE));
     let dir = file.with_added_extension("d");
     let mut further = root.files_below(&dir)?;
-    further.retain(|name| name.extension().is_some_and(|e| e == "yaml" || e == "yml"));
+    further.retain(|name| name.extension().is_some_and(|x| x == "yaml" || x == "yml"));
     for file in [file]
         .into_iter()
         .chain(further.iter().map(|n| dir.join(n)))

@@ -101,7 +101,13 @@ impl ClusterPlan {
             .ancestors()
             .find(|dir| dir.is_dir())
             .unwrap_or(data_dir);
-        let store = OldStore::open(&source_of(&plane, store)?, encryption, scratch_dir)?;
+        let is_external = store.is_none() && plane.store.is_none();
+        let mut store = OldStore::open(&source_of(&plane, store)?, encryption, scratch_dir)?;
+        if is_external {
+            let text = "it keeps running, and an API server that is no Node could go on writing to it; stop these";
+            plan.findings.add_loss("external-etcd", text);
+            store.assume_idle();
+        }
         let cluster = Inventory::read(&|group, plural, visit| {
             Ok(store.for_each(group, plural, |object| visit(object.value))?)
         })?;
@@ -235,7 +241,9 @@ fn add_survey(survey: &Survey, free_bytes: u64, findings: &mut Findings) {
     for (reason, keys) in &survey.left_out {
         let text = format!("{reason} ({}): {}", keys.total, names(&keys.first));
         match reason {
-            LeftOutReason::NoDefinition | LeftOutReason::Foreign => {
+            // Calico and others can keep their state in the cluster's etcd.
+            LeftOutReason::Foreign => findings.add_loss("foreign-keys", text),
+            LeftOutReason::NoDefinition => {
                 findings.add(Outcome::Changes, "keys that are left out", text);
             }
             _ => findings.add_unneeded("kinds of keys in the store", text),

@@ -154,7 +154,8 @@ pub(crate) fn judge(pod: &Pod, pod_load: &PodLoad) -> Vec<Judgement> {
             load,
             intervals: after_start(pod, load),
         };
-        // A lack of memory brings I/O, and throttling counts as a wait for a CPU.
+        // A lack of memory brings I/O, and throttling counts as a wait for a CPU. A guess comes
+        // after all that was measured.
         let rules = [
             memory::kills,
             memory::thrashing,
@@ -165,6 +166,7 @@ pub(crate) fn judge(pod: &Pod, pod_load: &PodLoad) -> Vec<Judgement> {
             memory::fullness,
             disk::blocked,
             cpu::slow_start,
+            cpu::unmeasured_contention,
         ];
         for judgement in rules.into_iter().filter_map(|rule| rule(&measured)) {
             let is_note = matches!(judgement, Judgement::Note(_));

@@ -8,12 +8,13 @@ use kontiki_containerd::Containerd;
 use kontiki_containerd::teardown::ImageCleanup;
 use kontiki_gateway::GatewayProxy;
 use kontiki_host::HostNetwork;
-use kontiki_host::cgroups::KernelCgroups;
+use kontiki_host::cgroups::{Cgroups, KernelCgroups};
 use kontiki_host::mounts::KernelMounts;
 use kontiki_host::watchdog::{KernelWatchdog, Watchdog};
 use kontiki_installation::own_files::{self, FileRemoval};
 use kontiki_installation::{KontikiConfig, RunDirLock, dns_sockets, kubelet_dir, runtime};
 use kontiki_os::api::ResetRequest;
+use kontiki_takeover::Journal;
 
 use crate::node::{self, NodeArgs};
 use crate::program::{Command, Program, block_on, require_root};
@@ -99,9 +100,15 @@ async fn remove_from_kernel(config: &KontikiConfig, teardown: Teardown) -> Vec<S
         }
     };
     let cgroups = KernelCgroups::default();
-    let remove_cgroups = || {
+    let remove_cgroups = async || {
         let root = config.kubelet.cgroup_prefix();
-        kontiki_kubelet::runtime::teardown::remove_cgroups(&cgroups, root)
+        let removed = kontiki_kubelet::runtime::teardown::remove_cgroups(&cgroups, root).await;
+        // The kubelet of a former installation does not start without its root.
+        let is_inherited = !matches!(Journal::read(&config.data_dir), Ok(None));
+        if !is_inherited && !root.trim_matches('/').is_empty() {
+            cgroups.remove_if_empty(root);
+        }
+        removed
     };
     // After a stop without a master the leader may still fence this node. The pods have to end
     // before the watchdog does, even if the runtime hangs.

@@ -5,6 +5,7 @@ mod plan;
 mod revert;
 
 use std::ffi::OsStr;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -19,7 +20,7 @@ use crate::node::{self, NodeArgs};
 use crate::output::{self, Confirmation};
 use crate::program::{Command, Program, block_on, require_root};
 use crate::raw;
-use crate::report::{OutputFormat, printable};
+use crate::report::OutputFormat;
 use plan::{MachinePlan, PlanArgs};
 
 /// Takes over a cluster of k3s or kubeadm in place, or puts it back
@@ -107,8 +108,7 @@ async fn finish(client: &RestClient) -> Result<()> {
     let Some(done) = finish::run(&raw::api_client(client)).await? else {
         return output::print("The cluster has no takeover to finish.");
     };
-    done.iter()
-        .try_for_each(|line| output::print(&printable(line)))?;
+    done.iter().try_for_each(|line| output::print(line))?;
     output::print("The takeover is finished.")
 }
 
@@ -117,14 +117,23 @@ async fn import(root: PathBuf, args: &PlanArgs) -> Result<()> {
     ensure_is_unused(&dirs.data)?;
     let old = OldInstallation::read(&Root(root), &dirs.config)?.for_new_machine();
     let planned = MachinePlan::of(old, args).await?;
-    output::print(planned.text().trim_end())?;
+    writeln!(output::stdout(), "{}", planned.text())?;
     planned.check()?;
     planned.check_other_masters_are_stopped().await?;
+    dirs.begin_membership()?;
     host::configure_new_machine(&planned.plan, &args.config_file())?;
     let objects = planned.import()?;
     output::print(&format!(
         "Imported {objects} objects. Start the master with `kontiki server`, at the address that the old nodes know."
     ))
+}
+
+/// Keeps a second command of a takeover from running.
+fn lock(run_dir: &Path) -> Result<std::fs::File> {
+    let file = std::fs::File::create(run_dir.with_file_name("kontiki-takeover.lock"))?;
+    let locked = file.try_lock();
+    locked.context("another `kontiki takeover` runs on this machine")?;
+    Ok(file)
 }
 
 fn ensure_is_unused(data_dir: &Path) -> Result<()> {

@@ -169,7 +169,7 @@ fn contention_sign(c: &ContainerCounters, duration_ms: u64) -> Sign {
 }
 
 /// With cgroup v1, the waits of short-lived processes are lost.
-fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
+pub(super) fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
     let recent = measured
         .intervals
         .iter()
@@ -188,7 +188,10 @@ fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
     let busy_time = episode(&measured.pod_load.node, SHORTAGE_RECENT_MS, |c, _| {
         Sign::of(percent(c.busy_us, c.capacity_us) >= BUSY_PERCENT_MIN, true)
     });
-    finding.evidence.since = busy_time.map(|episode| episode.since);
+    // A node that was busy in all intervals does not show when that began.
+    let known_ms = measured.pod_load.node.iter().map(|i| i.duration_ms).sum();
+    let onset = busy_time.filter(|episode| episode.duration_ms < known_ms);
+    finding.evidence.since = onset.map(|episode| episode.since);
     finding.evidence.is_wait_unmeasured = true;
     Some(Judgement::Finding(
         finding.slow().with_remedy(SHARE_REMEDY),
@@ -198,9 +201,7 @@ fn unmeasured_contention(measured: &Measured<'_>) -> Option<Judgement> {
 }
 
 pub(super) fn contention(measured: &Measured<'_>) -> Option<Judgement> {
-    let Some(episode) = episode(&measured.intervals, SHORTAGE_RECENT_MS, contention_sign) else {
-        return unmeasured_contention(measured);
-    };
+    let episode = episode(&measured.intervals, SHORTAGE_RECENT_MS, contention_sign)?;
     let c = &episode.counters;
     let (node, node_ms) = present(&measured.pod_load.node);
     let busy = percent(node.busy_us, node.capacity_us);

@@ -26,6 +26,7 @@ const LIMIT_USED_PERCENT_MIN: u64 = 70;
 /// The least that an operation reads or writes.
 const BLOCK_BYTES: u64 = 4096;
 const BLOCKED_PERCENT_MIN: u64 = 50;
+const STALLED_PERCENT_MIN: u64 = 80;
 const IO_WAIT_PERCENT_MIN: u64 = 20;
 
 /// Whether the container waits for I/O now.
@@ -152,21 +153,35 @@ pub(super) fn latency(measured: &Measured<'_>) -> Option<Judgement> {
     ))
 }
 
-/// A container that is blocked all the time, and completes no I/O.
+/// Whether the container is blocked nearly all the time, and none of its disks has much to do.
+fn is_blocked_above_disks(measured: &Measured<'_>) -> bool {
+    let is_idle = |disk: &DiskLoad| {
+        let (c, duration_ms) = present(&disk.intervals);
+        percent(c.busy_ms, duration_ms) < IO_WAIT_PERCENT_MIN
+    };
+    let disks = &measured.pod_load.disks;
+    measured.load.blocked_percent >= STALLED_PERCENT_MIN
+        && !disks.is_empty()
+        && disks.iter().all(is_idle)
+}
+
+/// A container that is blocked for a reason that its disks do not show.
 pub(super) fn blocked(measured: &Measured<'_>) -> Option<Judgement> {
     let (c, duration_ms) = present(&measured.intervals);
     let subject = measured.subject();
-    if measured.load.blocked_percent < 100 || c.has_io() || duration_ms == 0 {
+    let state = if measured.load.blocked_percent >= 100 && !c.has_io() && duration_ms > 0 {
+        "completes no I/O, as with a file server or a disk that does not answer"
+    } else if c.has_io() && is_blocked_above_disks(measured) {
+        "waits for its storage while its disks are idle, as with a slow file server or a frozen file system"
+    } else {
         let note = || {
             Judgement::Note(format!(
                 "{subject} spends much of its time in I/O, on disks that answer quickly"
             ))
         };
         return (is_waiting(measured) && c.has_io()).then(note);
-    }
-    let finding = Finding::unknown(format!(
-        "{subject} is blocked in the kernel and completes no I/O, as with a file server or a disk that does not answer"
-    ));
+    };
+    let finding = Finding::unknown(format!("{subject} is blocked in the kernel and {state}"));
     let remedy = "Check the storage behind its volumes, and `dmesg` on its node.";
     Some(Judgement::Finding(
         finding.slow_disk().with_remedy(remedy),

@@ -273,6 +273,16 @@ fn a_disk_counts_only_for_a_container_that_uses_it() {
     stuck.containers[0].blocked_percent = 100;
     expect(&stuck, "Unknown", "completes no I/O");
     stuck.containers[0].intervals[0].counters.process_io_bytes = MIB;
+    expect(&stuck, "Unknown", "while its disks are idle");
+    stuck.node[0].counters.busy_us = stuck.node[0].counters.capacity_us;
+    stuck.containers[0].intervals[0].counters.unwatched_cpu_us = 3_000_000;
+    expect(&stuck, "Unknown", "while its disks are idle");
+    stuck.containers[0].intervals[0].counters.unwatched_cpu_us = 0;
+    stuck.disks[0].intervals[0].counters = DiskCounters {
+        operations: 100_000,
+        busy_ms: 28_000,
+        ..DiskCounters::default()
+    };
     expect(&stuck, "", "");
 }
 

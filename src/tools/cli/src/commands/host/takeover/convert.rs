@@ -3,8 +3,9 @@
 //! The first master serves the API before its pods stop. So the API is away only for the import,
 //! and a failure until then is undone without a pod noticing.
 
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -17,7 +18,7 @@ use kontiki_updater::UpdaterDirs;
 use tokio::time::Instant;
 
 use super::plan::{MachinePlan, PlanArgs, is_listening};
-use super::{connect_to_kontiki, ensure_is_unused, revert, run_own};
+use super::{connect_to_kontiki, ensure_is_unused, lock, revert, run_own};
 use crate::commands::cluster::token::{JoinRole, TokenSpec, create_token};
 use crate::output::{self, Confirmation, WaitNotice};
 use crate::{cluster_access, raw};
@@ -92,14 +93,6 @@ pub(super) async fn run(args: &PlanArgs, joins: bool, confirmation: Confirmation
         .context(HOW_TO_GO_ON)
 }
 
-/// Keeps a second command of a takeover from running.
-pub(super) fn lock(run_dir: &Path) -> Result<std::fs::File> {
-    let file = std::fs::File::create(run_dir.with_file_name("kontiki-takeover.lock"))?;
-    let locked = file.try_lock();
-    locked.context("another `kontiki takeover` runs on this machine")?;
-    Ok(file)
-}
-
 /// Checks all that can be known beforehand, asks, and creates the journal.
 async fn begin(
     args: &PlanArgs,
@@ -110,7 +103,7 @@ async fn begin(
     ensure_is_unused(&dirs.data)?;
     own_files::check_first_start(dirs)?;
     let planned = MachinePlan::of_this_machine(args).await?;
-    output::print(&planned.text())?;
+    writeln!(output::stdout(), "{}", planned.text())?;
     planned.check()?;
     let machine = &planned.plan.machine;
     let others = planned
@@ -148,6 +141,7 @@ async fn begin(
         }
     };
     confirmation.ask(warning)?;
+    dirs.begin_membership()?;
     let mut journal = Journal::begin(&dirs.data, entry, machine.clone(), masters)?;
     host::configure(&mut journal, &planned.plan, &args.config_file())?;
     Ok(journal)

@@ -11,12 +11,11 @@ use kontiki_os::api::ResetRequest;
 use kontiki_reconcile::history::HistoryQuery;
 use kontiki_takeover::{Distribution, Entry, Journal, OldInstallation, Root, Step, host, turn};
 
-use super::{connect_to_kontiki, convert, run_own};
+use super::{connect_to_kontiki, lock, run_own};
 use crate::commands::cluster::history;
 use crate::commands::host::down::{Teardown, down};
 use crate::node::NodeArgs;
 use crate::output::{self, Confirmation};
-use crate::report::printable;
 use crate::{cluster_access, raw};
 
 /// The changes that are printed, and those that are counted.
@@ -25,7 +24,7 @@ const CHANGES_MAX: usize = 5000;
 
 pub(super) async fn run(node: &NodeArgs, confirmation: Confirmation) -> Result<()> {
     let (_, dirs) = node.begin()?;
-    let _only_one = convert::lock(&dirs.run)?;
+    let _only_one = lock(&dirs.run)?;
     let config_file = config::config_file_path(&node.settings, node.config.as_deref());
     let Some(journal) = Journal::read(&dirs.data)? else {
         return restart_unconverted(&dirs.config, confirmation).await;
@@ -100,15 +99,14 @@ async fn prepare_master(
         let client = cluster_access::client(&config_dir.join(ADMIN_KUBECONFIG))?;
         history::read(&client, &query).await
     };
-    let page = read.await;
-    let count = match &page {
+    let mut page = read.await;
+    let count = match &mut page {
         Ok(page) => {
+            // The takeover's own changes must not push the others out of the list.
+            page.changes.sort_by_key(|change| change.client == "kontiki");
             for change in page.changes.iter().take(CHANGES_SHOWN) {
                 let time = kontiki_api::object::time_text(change.time);
-                output::print(&printable(&format!(
-                    "{time}  {}",
-                    history::text::summary(change)
-                )))?;
+                output::print(&format!("{time}  {}", history::text::summary(change)))?;
             }
             let at_least = if page.next.is_some() { "at least " } else { "" };
             format!("{at_least}{} by people and tools", page.changes.len())
@@ -121,7 +119,8 @@ async fn prepare_master(
     if page.is_ok() {
         let saved = run_own(&[&"snapshot", &"save"], config_file, None).await;
         let lost = |_| "No snapshot of the later changes could be taken.".to_owned();
-        output::print(saved.unwrap_or_else(lost).trim_end())?;
+        let saved = saved.unwrap_or_else(lost);
+        saved.lines().try_for_each(output::print)?;
     }
     Ok(())
 }
