@@ -127,7 +127,10 @@ fn revert_master(machines: &Machines) -> Result<()> {
         refused.contains("created configmap/lost-later"),
         "{refused}"
     );
-    machines.run(MASTER, "kontiki takeover revert --yes")?;
+    let revert = "echo '# edited' >>/etc/kontiki/config.yaml
+        kontiki takeover revert --yes
+        grep '# edited' /etc/kontiki.edited/etc/kontiki/config.yaml";
+    machines.run(MASTER, revert)?;
     let is_old = "kubectl get --raw /readyz && ! kubectl get --raw /version | grep kontiki";
     machines.wait_for(MASTER, is_old).map(drop)
 }

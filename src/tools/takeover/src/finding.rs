@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use anyhow::{Result, ensure};
+use kontiki_config::{Setting, Settings};
 use serde::Serialize;
 
 /// The names that a line lists before it counts the others.
@@ -38,6 +39,9 @@ pub struct Finding {
     /// What the text only counts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub items: Vec<String>,
+    /// The path of the setting that does not take the subject's value.
+    #[serde(skip)]
+    setting: Option<String>,
 }
 
 /// The lines of a plan.
@@ -54,6 +58,7 @@ impl Findings {
             text: text.to_string(),
             is_acceptable: false,
             items: Vec::new(),
+            setting: None,
         });
     }
 
@@ -77,8 +82,28 @@ impl Findings {
         self.0.last_mut().expect("it was added").is_acceptable = true;
     }
 
+    /// Adds a blocker that also ends if the administrator gives the setting another value.
+    pub(crate) fn add_refused(&mut self, subject: String, setting: &Setting, text: String) {
+        self.add_loss(subject, text);
+        self.0.last_mut().expect("it was added").setting = Some(setting.to_string());
+    }
+
+    /// Removes the blockers about these settings.
+    pub(crate) fn remove_overridden(&mut self, own: &Settings) {
+        let paths = Vec::from_iter(own.iter().map(|(setting, _)| Some(setting.to_string())));
+        self.0.retain(|finding| !paths.contains(&finding.setting));
+    }
+
     /// Turns the blockers with these subjects into changes.
     pub fn accept(&mut self, subjects: &[String]) {
+        for subject in subjects {
+            // A conversion waits for nodes and pods after the plan.
+            let is_for_later = subject.starts_with("node/") || subject.starts_with("pod/");
+            if !is_for_later && !self.0.iter().any(|finding| finding.subject == *subject) {
+                let option = format!("--accept {subject}");
+                self.add(Outcome::Changes, option, "no blocker has this name");
+            }
+        }
         let is_named = |finding: &&mut Finding| subjects.contains(&finding.subject);
         for finding in self.0.iter_mut().filter(is_named) {
             if std::mem::take(&mut finding.is_acceptable) {

@@ -8,6 +8,7 @@ mod service;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use jiff::Timestamp;
 use kontiki_base::files::{ignore_not_found, replace};
 use kontiki_installation::{kubelet_dir, volumes_dir};
 use kontiki_machine::launch::FileSpec;
@@ -56,6 +57,7 @@ pub fn configure(journal: &mut Journal, plan: &Plan, config_file: &Path) -> Resu
         .extend(all.iter().map(|file| file.path.clone()));
     journal.save()?;
     all.iter().try_for_each(write)?;
+    journal.files_written = Some(Timestamp::now());
     journal.complete(Step::Configure)
 }
 
@@ -162,6 +164,25 @@ pub async fn return_files(journal: &Journal, data_dir: &Path) -> Result<()> {
     let old_dir = &journal.old.kubelet_dir;
     files::put_back(old_dir, SET_ASIDE)?;
     files::move_empty_dirs(&kubelet_dir::in_data_dir(data_dir), old_dir).await
+}
+
+/// Copies the files of the conversion that were edited since into a directory, below their paths.
+/// Returns the copies.
+///
+/// # Errors
+/// A file cannot be copied.
+pub fn copy_edited_files(journal: &Journal, dir: &Path) -> Result<Vec<PathBuf>> {
+    let modified = |path: &Path| Timestamp::try_from(path.metadata().ok()?.modified().ok()?).ok();
+    let written = journal.files_written.unwrap_or(Timestamp::MAX);
+    let is_edited = |path: &&PathBuf| modified(path).is_some_and(|time| time > written);
+    let copy = |path: &PathBuf| {
+        let copy = dir.join(path.strip_prefix("/").unwrap_or(path));
+        std::fs::create_dir_all(copy.with_file_name(""))
+            .and_then(|()| std::fs::copy(path, &copy))
+            .with_context(|| format!("cannot write {}", copy.display()))?;
+        Ok(copy)
+    };
+    journal.files.iter().filter(is_edited).map(copy).collect()
 }
 
 /// Removes the files of the conversion, starts the old service, and ends the journal.

@@ -72,6 +72,8 @@ pub struct Journal {
     pub masters: Vec<String>,
     /// The files that the conversion creates, and the way back removes.
     pub(crate) files: BTreeSet<PathBuf>,
+    /// When they were complete.
+    pub(crate) files_written: Option<Timestamp>,
     pub(crate) volumes: FormerVolumes,
     /// The ranges of the pods of all Nodes.
     pub(crate) pod_ranges: BTreeSet<IpNet>,
@@ -99,6 +101,7 @@ impl Journal {
             old,
             masters,
             files: BTreeSet::new(),
+            files_written: None,
             volumes: FormerVolumes::new(),
             pod_ranges: BTreeSet::new(),
             ready_pods: BTreeMap::new(),

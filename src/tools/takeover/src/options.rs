@@ -1,6 +1,7 @@
 //! The options of the old components, and their translation into settings by `options.txt`.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use clap::{Args, Command, FromArgMatches};
 use kontiki_config::{NodeSettings, Scope, Setting, Settings, catalogue};
@@ -187,6 +188,25 @@ impl Options {
             .is_some_and(|value| value != "false")
     }
 
+    /// Writes options as Kontiki takes them, where upstream's components take more forms.
+    pub(crate) fn normalize(&mut self) {
+        for option in self.all.iter_mut().filter(|o| o.component == KUBE_PROXY) {
+            let port = match &*option.name {
+                "metrics-bind-address" => 10249,
+                "healthz-bind-address" => 10256,
+                _ => continue,
+            };
+            if let Ok(address) = option.value.parse() {
+                option.value = SocketAddr::new(address, port).to_string();
+            }
+        }
+        // Without a policy, no audit log is written.
+        if !self.is_set(API_SERVER, "audit-policy-file") {
+            let is_of_log = |o: &OldOption| o.name.starts_with("audit-log-");
+            self.all.retain(|option| !is_of_log(option));
+        }
+    }
+
     /// The settings that the options stand for. Each option is in one of the findings.
     pub(crate) fn translate(&self, findings: &mut Findings) -> Settings {
         let mut flags = Vec::new();
@@ -205,12 +225,14 @@ impl Options {
                     let own = self.flags(setting, is_file, &self.values(component, name));
                     match parse_flags(&own) {
                         Ok(_) => flags.extend(own),
-                        Err(error) => findings.add_loss(subject, reason(setting, &error)),
+                        Err(error) => findings.add_refused(subject, setting, reason(setting, &error)),
                     }
                 }
                 Some(Rule::Is(allowed)) if allowed.split('|').any(|a| a == value) => {}
                 Some(Rule::Within(allowed))
                     if (value.split(',')).all(|item| allowed.split('|').any(|a| a == item)) => {}
+                Some(Rule::Is("false")) => findings.add_loss(subject, "Kontiki lacks this feature"),
+                Some(Rule::Blocks(text)) => findings.add_loss(subject, text),
                 Some(Rule::Is(allowed) | Rule::Within(allowed)) => {
                     let allowed = allowed.replace('|', ", ");
                     let text = format!("it is {value}, and Kontiki has only {allowed}");
@@ -262,6 +284,7 @@ enum Rule {
     Read,
     Unneeded,
     Differs(&'static str),
+    Blocks(&'static str),
 }
 
 impl Rule {
@@ -283,6 +306,7 @@ impl Rule {
                 "read" => Rule::Read,
                 "unneeded" => Rule::Unneeded,
                 "differs" => Rule::Differs(text),
+                "blocks" => Rule::Blocks(text),
                 _ => panic!("no rule: {line}"),
             };
             (component, names, rule)

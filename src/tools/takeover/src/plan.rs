@@ -65,6 +65,7 @@ impl Plan {
             options: old.options,
             config_dir: config_dir.to_owned(),
         };
+        plan.options.normalize();
         plan.settings = plan.options.translate(&mut plan.findings);
         plan.add_defaults(COMMON);
         if plan.machine.distribution == Distribution::K3s {
@@ -139,6 +140,7 @@ impl Plan {
     /// Lets the administrator's settings override those of the old installation.
     pub fn override_with(&mut self, own: &Settings) {
         self.settings = own.clone().or(&self.settings);
+        self.findings.remove_overridden(own);
     }
 
     /// Checks what a new cluster needs, and the old one has not named.

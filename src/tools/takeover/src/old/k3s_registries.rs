@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_config::RegistryConfig;
 use kontiki_json::Value;
 use kontiki_machine::launch::{FileSpec, registry_files};
@@ -65,6 +67,21 @@ fn mirror_url(endpoint: &str) -> String {
     }
 }
 
+/// Whether the value of a field is as the file spells it. k3s reads `010` and `1e3` as text.
+fn is_as_typed(file_text: &str, field: &str, value: &Value) -> bool {
+    let words = file_text.split(|c: char| c.is_whitespace() || ",:{}".contains(c));
+    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+    let typed = [field, &flag_text(value)];
+    value.is_string() || words.windows(2).any(|pair| pair == typed)
+}
+
+/// The user name and the password in the field `auth`.
+fn decode_login(encoded: &str) -> Option<(String, String)> {
+    let text = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (username, password) = text.split_once(':')?;
+    Some((username.into(), password.into()))
+}
+
 pub(super) fn translate(
     root: &Root,
     file: &Path,
@@ -105,15 +122,25 @@ pub(super) fn translate(
             lose("default", "the entry for all registries");
             continue;
         }
-        if auth.auth.or(auth.identity_token).or(auth.token).is_some() {
+        for (field, value) in [("username", &auth.username), ("password", &auth.password)] {
+            ensure!(
+                value.iter().all(|value| is_as_typed(&text, field, value)),
+                "{}: the {field} of {name} reads as a number or a boolean; put it in quotation marks",
+                file.display()
+            );
+        }
+        let encoded = auth.auth.as_deref().map(decode_login);
+        if encoded == Some(None) || auth.identity_token.or(auth.token).is_some() {
             lose(&name, "a login without user name and password");
         }
         if tls.cert_file.is_some() {
             lose(&name, "the client certificate");
         }
         let registry = registries.entry(name).or_default();
-        registry.username = auth.username.as_ref().map(flag_text);
-        registry.password = auth.password.map(|text| flag_text(&text).into());
+        let (username, password) = encoded.flatten().unzip();
+        registry.username = auth.username.as_ref().map(flag_text).or(username);
+        let password = auth.password.as_ref().map(flag_text).or(password);
+        registry.password = password.map(Into::into);
         registry.ca = tls.ca_file.map(|file| root.text(file)).transpose()?;
         registry.skip_verify = tls.insecure_skip_verify;
     }

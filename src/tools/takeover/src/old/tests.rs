@@ -1,5 +1,6 @@
 //! Tests of the plan of a machine, from files as k3s and kubeadm write them.
 
+use kontiki_config::Settings;
 use kontiki_json::{Value, json};
 use kontiki_pki::{Ca, CertificateProfile};
 
@@ -136,8 +137,44 @@ fn an_option_without_an_equivalent_blocks_until_it_is_accepted() {
             .to_string()
             .contains("secret")
     );
+    plan.override_with(&Settings::parse("kubelet: {maxPods: 250}").unwrap());
+    assert!(!blockers(&plan).contains(&"kubelet/max-pods"));
     plan.findings.accept(&subjects);
     assert_eq!(blockers(&plan), ["k3s/datastore-endpoint"]);
+}
+
+#[test]
+fn options_are_taken_in_the_forms_that_upstream_takes() {
+    let config = "kubelet-arg: [image-gc-high-threshold=70, pod-max-pids=500]\n\
+        kube-proxy-arg: [metrics-bind-address=0.0.0.0]\nkube-apiserver-arg: [audit-log-maxage=30]";
+    let machine = Machine::k3s(&[("etc/rancher/k3s/config.yaml", config)]);
+    let plan = machine.plan().unwrap();
+    plan.findings.check().unwrap();
+    let all = Value::from(plan.settings.document().clone());
+    assert_eq!(all["kubelet"]["imageGCHighThresholdPercent"], 70);
+    assert_eq!(all["kubelet"]["podPidsLimit"], 500);
+    assert_eq!(all["proxy"]["metricsBindAddress"], "0.0.0.0:10249");
+    assert!(all["audit"].is_null());
+}
+
+#[test]
+fn the_password_of_a_registry_is_never_changed() {
+    let logins = |auth: &str| {
+        let text = format!("configs:\n  m.example.com:\n    auth: {{{auth}}}");
+        let plan = Machine::k3s(&[("etc/rancher/k3s/registries.yaml", &text)]).plan()?;
+        anyhow::Ok(file(&plan, "registries/config.json").unwrap().to_owned())
+    };
+    for typed in ["012345", "1e5", "0x1F", "1.10", "yes"] {
+        let error = logins(&format!("username: u, password: {typed}")).unwrap_err();
+        assert!(error.to_string().contains("quotation marks"), "{error}");
+        let quoted = logins(&format!("username: u, password: '{typed}'")).unwrap();
+        assert!(quoted.contains(&format!(r#""password":"{typed}""#)));
+    }
+    assert!(
+        logins("auth: dTpwOnE=")
+            .unwrap()
+            .contains(r#""password":"p:q""#)
+    );
 }
 
 #[test]

@@ -14,6 +14,8 @@ use super::inventory::Inventory;
 use crate::finding::Outcome;
 use crate::old::secret_file;
 
+const ADDON_NAME_LENGTH_MAX: usize = 53;
+
 /// A HelmChart, or its HelmChartConfig.
 #[view(unchecked)]
 struct Chart {
@@ -74,6 +76,7 @@ fn addon(chart: &Chart, config: &ChartSpec) -> Result<Value> {
     ];
     let mut helm = json!({
         "chart": spec.chart,
+        "releaseName": name,
         "namespace": namespace.unwrap_or(&chart.metadata.namespace),
         "bootstrap": spec.bootstrap,
         "values": yaml::encode(&values(spec, config)?),
@@ -83,7 +86,10 @@ fn addon(chart: &Chart, config: &ChartSpec) -> Result<Value> {
             helm[field] = text.as_str().into();
         }
     }
-    let metadata = json!({"name": name});
+    // A file of k3s's manifests, which becomes an Addon too, often has the name of its chart.
+    let mut own_name = format!("{name}-{}", chart.metadata.namespace);
+    own_name.truncate(ADDON_NAME_LENGTH_MAX);
+    let metadata = json!({"name": own_name.trim_end_matches(['-', '.'])});
     Ok(
         json!({"apiVersion": "kontiki.dev/v1", "kind": "Addon", "metadata": metadata, "spec": {"helm": helm}}),
     )

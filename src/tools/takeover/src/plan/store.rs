@@ -206,7 +206,7 @@ impl Plan {
         self.decide_volumes(cluster, &mut edits);
         self.translate_charts(cluster)?;
         self.check_pods(cluster);
-        let text = "etcd, the API server, the scheduler and the controller manager, by the master";
+        let text = "the store, the API server, the scheduler and the controllers, by the master";
         self.findings.add(Outcome::Replaced, "control plane", text);
         let text = format!("the API serves {}", KubernetesVersion::newest().as_str());
         self.findings.add(Outcome::Changes, "Kubernetes", text);

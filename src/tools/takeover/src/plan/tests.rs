@@ -193,10 +193,12 @@ fn a_helm_chart_becomes_an_addon_with_all_its_values() {
     let [file] = &plan.files[..] else {
         panic!("{:?}", plan.files);
     };
-    let mut helm = yaml::parse(file.content.expose().as_bytes()).unwrap()["spec"]["helm"].clone();
+    let addon = yaml::parse(file.content.expose().as_bytes()).unwrap();
+    assert_eq!(addon["metadata"]["name"], "app-kube-system");
+    let mut helm = addon["spec"]["helm"].clone();
     helm["values"] = yaml::parse(helm["values"].as_str().unwrap().as_bytes()).unwrap();
     let expected = json!({"chart": "app", "repository": "https://charts.example.com", "namespace": "shop",
-        "bootstrap": false, "values": {"a": {"b": 1, "c": 2, "d": true}, "e.f": 3}});
+        "releaseName": "app", "bootstrap": false, "values": {"a": {"b": 1, "c": 2, "d": true}, "e.f": 3}});
     assert_eq!(helm, expected);
 }
 

@@ -74,11 +74,16 @@ impl Plan {
         }
         if !adopted.is_empty() {
             let text = format!(
-                "{} become local volumes with backups, without a copy: a link takes the place of each directory. Those on another disk stay with local-path",
+                "{} become local volumes, without a copy: a link takes the place of each directory. Those on another disk stay with local-path",
                 names(adopted)
             );
             self.findings
                 .add(Outcome::CarriedOver, "volumes of local-path", text);
+            let text = match cluster.nodes.len() {
+                1 => "on one machine there are none until backups.destination names a bucket",
+                _ => "after the last step, other nodes store backups of the adopted volumes",
+            };
+            self.findings.add(Outcome::Changes, "backups", text);
         }
         let mut deployments = cluster.deployments.iter().map(|d| &d.metadata);
         let provisioner = deployments.find(|d| d.name.contains("local-path-provisioner"));

@@ -170,7 +170,10 @@ async fn a_wait_that_cannot_be_measured_is_a_cause_if_the_requests_show_it() {
         unwatched_cpu_us: 3_000_000,
         ..waiting(3000, 10)
     };
-    shop.answer("web-1", &load(&[unwatched], 100));
+    let mut pod_load = load(&[unwatched], 100);
+    let node = [100, 10].map(|busy| load(&[], busy).node[0].counters);
+    pod_load.node = crate::degradation::load::tests::intervals(&node);
+    shop.answer("web-1", &pod_load);
     shop.expect("svc/web", Unknown, &["short-lived"]).await;
     set_traffic(&shop, 200, vec![slot(10, 20, 0)]);
     shop.expect("svc/web", NoFault, &["its requests are fast, but"])

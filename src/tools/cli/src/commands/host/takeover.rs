@@ -26,7 +26,8 @@ use plan::{MachinePlan, PlanArgs};
 /// Takes over a cluster of k3s or kubeadm in place, or puts it back
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TakeoverCommand {
-    /// Says what a conversion of this machine would do, and changes nothing
+    /// Says what a conversion of this machine would do, and changes nothing. Takes the flags of all
+    /// settings, and exits with 3 if something blocks
     #[command(mut_args = show(node::is_directory))]
     Plan {
         #[command(flatten)]
@@ -139,7 +140,7 @@ fn lock(run_dir: &Path) -> Result<std::fs::File> {
 fn ensure_is_unused(data_dir: &Path) -> Result<()> {
     ensure!(
         !own_files::is_data_dir_used(data_dir),
-        "{} has a node of Kontiki; remove it with `kontiki reset`",
+        "this machine is a node of Kontiki already, in {}. If that node is of no use, `kontiki reset` deletes it",
         data_dir.display()
     );
     Ok(())

@@ -40,12 +40,16 @@ pub(super) async fn run(node: &NodeArgs, confirmation: Confirmation) -> Result<(
             Entry::Worker => prepare_worker(&journal, &config_file, confirmation).await?,
             _ => prepare_master(&journal, &dirs.config, &config_file, confirmation).await?,
         }
+        for copy in host::copy_edited_files(&journal, &dirs.config.with_added_extension("edited"))?
+        {
+            output::print(&format!("Kept an edited file as {}.", copy.display()))?;
+        }
     }
     put_back(journal, node).await?;
     output::print(&format!("{old} is starting again."))?;
     if entry != Entry::Worker {
         output::print(
-            "Run `kontiki takeover revert` on all other machines too, also on those that were not converted: their kubelets and pods have to read the old store anew.",
+            "If the cluster has other machines, run `kontiki takeover revert` on all, also on those that were not converted: their kubelets and pods have to read the old store anew.",
         )?;
     }
     Ok(())
@@ -103,7 +107,8 @@ async fn prepare_master(
     let count = match &mut page {
         Ok(page) => {
             // The takeover's own changes must not push the others out of the list.
-            page.changes.sort_by_key(|change| change.client == "kontiki");
+            page.changes
+                .sort_by_key(|change| change.client == "kontiki");
             for change in page.changes.iter().take(CHANGES_SHOWN) {
                 let time = kontiki_api::object::time_text(change.time);
                 output::print(&format!("{time}  {}", history::text::summary(change)))?;
