@@ -135,6 +135,17 @@ fn revert_master(machines: &Machines) -> Result<()> {
     machines.wait_for(MASTER, is_old).map(drop)
 }
 
+fn revert_worker_alone(machines: &Machines) -> Result<()> {
+    machines.run(WORKER, "kontiki takeover revert --yes")?;
+    let script = format!("kubectl get node {WORKER} -o jsonpath='{{.metadata.annotations}}'");
+    let annotations = machines.run(MASTER, &script)?;
+    ensure!(
+        !annotations.contains("kontiki.dev/local-volume"),
+        "{annotations}"
+    );
+    Ok(())
+}
+
 #[test]
 fn kubeadm_with_two_nodes_is_converted_put_back_and_converted_again() -> Result<()> {
     let machines = Machines::start(1, 1)?;
@@ -153,7 +164,15 @@ fn kubeadm_with_two_nodes_is_converted_put_back_and_converted_again() -> Result<
         shop.check()?;
         machines.run(MASTER, "! kontiki takeover finish")?;
         machines.run(WORKER, "kontiki takeover convert --yes")?;
+        machines.wait_for(MASTER, "kontiki volume list | grep 'data-db-0 .*Adopting'")?;
+        if is_last {
+            revert_worker_alone(&machines)?;
+            shop.check()?;
+            machines.run(WORKER, "kontiki takeover convert --yes")?;
+        }
         machines.run(MASTER, "kontiki takeover finish")?;
+        let refused = machines.run(WORKER, "! kontiki takeover revert --yes 2>&1")?;
+        ensure!(refused.contains("put the masters back first"), "{refused}");
         shop.check()?;
         before.compare(&Objects::read(&machines)?)?;
         check_is_kontikis(&machines)?;
@@ -246,6 +265,6 @@ fn three_machines_of_a_control_plane_become_three_masters() -> Result<()> {
             .try_for_each(|other| other.join().expect("no panic").map(drop))
     })?;
     shop.check()?;
-    machines.wait_for(MASTER, "kontiki status | grep '3 of 3'")?;
+    machines.wait_for(MASTER, "kontiki status | grep '3 healthy of 3'")?;
     check_is_kontikis(&machines)
 }

@@ -5,8 +5,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, PublicKeyData};
 use rustls_pki_types::PrivateKeyDer;
 use sha2::{Digest, Sha256};
-use yasna::Tag;
 use yasna::models::ObjectIdentifier;
+use yasna::{BERDecodable, Tag};
 
 use crate::cluster_keys::InheritedClientCa;
 use crate::pem::encode_pem;
@@ -106,7 +106,7 @@ fn curve_of(sec1: &[u8]) -> Result<ObjectIdentifier, Error> {
             fields.next().read_u8()?;
             fields.next().read_der()?;
             let parameters = fields.next();
-            let curve = parameters.read_tagged(Tag::context(0), |reader| reader.read_oid())?;
+            let curve = parameters.read_tagged(Tag::context(0), ObjectIdentifier::decode_ber)?;
             fields.next().read_der()?;
             Ok(curve)
         })

@@ -181,7 +181,7 @@ impl ObjectWriter<'_> {
                 match adapted.map_or(edited, Edit::Replace) {
                     _ if additions.contains_key(&object.name) => {}
                     Edit::Keep => {
-                        self.write(&object, encoded, Revision(entry.revision), entry.ttl)?
+                        self.write(&object, encoded, Revision(entry.revision), entry.ttl)?;
                     }
                     Edit::Replace(value) => self.write_changed(&object.name, value, entry.ttl)?,
                     Edit::LeaveOut => self.left_out_by_edit += 1,

@@ -108,10 +108,7 @@ pub async fn run(api: &Client) -> Result<Option<Vec<String>>> {
         )),
     }
     for node in &nodes {
-        let patch = model!(core_v1::Node, {"metadata": {
-            "labels": {FormerKubeletCa::LABEL: null},
-            "annotations": {marks::FORMER_VOLUMES: null},
-        }});
+        let patch = model!(core_v1::Node, {"metadata": {"labels": {FormerKubeletCa::LABEL: null}}});
         merge(api, known::nodes(), ("", &node.metadata.name), patch).await?;
     }
     delete(

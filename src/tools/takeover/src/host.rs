@@ -145,11 +145,11 @@ pub async fn adopt_files(journal: &mut Journal, data_dir: &Path) -> Result<()> {
     journal.complete(Step::AdoptFiles)
 }
 
-/// The adopted volumes whose directories have since left this machine.
-pub fn missing_volumes(journal: &Journal) -> Vec<&str> {
+/// The adopted volumes that were deleted or moved since, with their former directories.
+pub fn missing_volumes(journal: &Journal) -> Vec<(&String, &PathBuf)> {
     let volumes = journal.volumes.iter();
     let missing = volumes.filter(|(_, path)| path.is_symlink() && !path.exists());
-    missing.map(|(name, _)| name.as_str()).collect()
+    missing.collect()
 }
 
 /// Returns the volumes and the emptyDirs to the old kubelet. Kontiki's pods have to be stopped.

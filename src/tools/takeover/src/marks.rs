@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const FORMER_KUBELET: &str = "kontiki.dev/former-kubelet";
 pub(crate) const RUNNING: &str = "running";
 pub(crate) const CONVERTING: &str = "converting";
-/// The annotation of a Node with the [`FormerVolumes`] on it, as JSON.
+/// The annotation of a Node with the [`FormerVolumes`] on it, as JSON. It outlasts the takeover,
+/// for the way back.
 pub(crate) const FORMER_VOLUMES: &str = "kontiki.dev/former-volumes";
 pub(crate) const SYSTEM_NAMESPACE: &str = "kube-system";
 /// The ConfigMap whose key [`REMAINING_KEY`] has what is [`Remaining`], as JSON.

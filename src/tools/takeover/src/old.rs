@@ -7,6 +7,7 @@ mod k3s_registries;
 mod kubeadm;
 mod unit;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,7 @@ use kontiki_schema::yaml;
 use serde::{Deserialize, Serialize};
 
 use crate::finding::Findings;
-use crate::options::Options;
+use crate::options::{API_SERVER, Options};
 pub(crate) use containerd::UNIT as CONTAINERD_UNIT;
 
 const NODE_USER_PREFIX: &str = "system:node:";
@@ -67,7 +68,14 @@ impl Root {
         Ok(found)
     }
 
-    /// Copies of the files of a directory, for another one.
+    /// The files of a directory itself, but for hidden ones.
+    fn files_in(&self, dir: &Path) -> Result<Vec<PathBuf>> {
+        let mut names = self.files_below(dir)?;
+        names.retain(|name| name.iter().count() == 1 && !name.to_string_lossy().starts_with('.'));
+        Ok(names)
+    }
+
+    /// Copies of the files in and below a directory, for another one.
     fn copies(&self, from: &Path, to: &Path) -> Result<Vec<FileSpec>> {
         let copy = |name: PathBuf| Ok(secret_file(to.join(&name), self.text(from.join(&name))?));
         self.files_below(from)?.into_iter().map(copy).collect()
@@ -165,7 +173,43 @@ pub(crate) struct EtcdAccess {
     pub(crate) key_file: PathBuf,
 }
 
+/// The certificates and keys of a text, without their labels.
+fn pem_blocks(text: &str) -> impl Iterator<Item = String> {
+    let blocks = text.split("-----BEGIN").skip(1);
+    blocks.filter_map(|block| Some(block.split("-----").nth(1)?.split_whitespace().collect()))
+}
+
 impl ControlPlane {
+    /// Names the keys that the old API server accepts beside those with which the cluster signs.
+    fn check_further_keys(
+        &self,
+        root: &Root,
+        options: &Options,
+        findings: &mut Findings,
+    ) -> Result<()> {
+        let blocks_of = |flag| {
+            let texts = options
+                .list(API_SERVER, flag)
+                .into_iter()
+                .map(|file| root.text(file));
+            let texts = texts.collect::<Result<Vec<_>>>()?;
+            anyhow::Ok(BTreeSet::from_iter(
+                texts.iter().flat_map(|t| pem_blocks(t)),
+            ))
+        };
+        if blocks_of("service-account-key-file")?.len() > 1 {
+            let text = "it has several keys, and only tokens of the one that signs stay valid; restart the pods that have older ones";
+            findings.add_loss(format!("{API_SERVER}/service-account-key-file"), text);
+        }
+        // `keys` reports a file that is missing.
+        let own = std::fs::read_to_string(&self.client_ca[0]).unwrap_or_default();
+        if !blocks_of("client-ca-file")?.is_subset(&pem_blocks(&own).collect()) {
+            let text = "it has further CAs, whose certificates are no longer accepted; `kontiki kubeconfig create` issues new ones";
+            findings.add_loss(format!("{API_SERVER}/client-ca-file"), text);
+        }
+        Ok(())
+    }
+
     /// The keys with which the cluster goes on.
     pub(crate) fn keys(&self) -> Result<ClusterKeys> {
         let read = |path: &PathBuf| {
@@ -222,14 +266,18 @@ impl OldInstallation {
     /// There is no installation, there are two, or a file cannot be read.
     pub fn read(root: &Root, config_dir: &Path) -> Result<OldInstallation> {
         let below = root.0.display();
-        match (k3s::find_unit(root)?, kubeadm::is_installed(root)) {
+        let mut old = match (k3s::find_unit(root)?, kubeadm::is_installed(root)) {
             (Some(unit), false) => k3s::read(root, &unit, config_dir),
             (None, true) => kubeadm::read(root, config_dir),
             (Some(_), true) => bail!("{below} has both k3s and kubeadm; remove the unused one"),
             (None, false) => bail!(
                 "{below} has neither a service of k3s in etc/systemd/system, nor kubeadm's etc/kubernetes/kubelet.conf"
             ),
+        }?;
+        if let Some(plane) = &old.machine.control_plane {
+            plane.check_further_keys(root, &old.options, &mut old.findings)?;
         }
+        Ok(old)
     }
 
     /// The control plane without its machine: without its Node, its addresses and its static pods.

@@ -173,8 +173,9 @@ impl Plan {
         if self.machine.node_name.is_none() {
             return Ok(());
         }
-        let text = "their containers stop and start again, as at a reboot; the Pods and their \
-                    emptyDirs stay";
+        let text = "their containers stop and start again, as at a reboot; the Pods stay, and so do \
+                    their emptyDirs, except those of static pods. The logs of earlier containers are \
+                    only in /var/log/pods";
         self.findings
             .add(Outcome::Changes, "this machine's pods", text);
         let Some(images) = self

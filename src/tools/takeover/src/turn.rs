@@ -7,13 +7,15 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_api::catalogue::known;
 use kontiki_api::conditions::{self, Condition};
-use kontiki_api::core_v1::{ConditionStatus, PodConditionType, RestartPolicy};
+use kontiki_api::core_v1::{ConditionStatus, PodConditionType, PodPhase, RestartPolicy};
 use kontiki_api::{ObjectMeta, OpenEnum, model, view};
+use kontiki_apiserver::FormerKubeletCa;
 use kontiki_json::Value;
 use kontiki_reconcile::views::NodeView;
+use kontiki_reconcile::volumes::PersistentVolume;
 use kontiki_reconcile::{COMPONENT_FAILED, Client, ListParams, NO_SUBRESOURCE, PatchKind};
 
-use crate::finding::names;
+use crate::finding::{Findings, Outcome, names};
 use crate::journal::{Entry, Journal, Step};
 use crate::marks::{self, CONVERTING, FORMER_KUBELET, RUNNING};
 
@@ -34,6 +36,7 @@ struct PodSpec {
 
 #[view(of = core_v1::PodStatus)]
 struct PodStatus {
+    phase: OpenEnum<PodPhase>,
     conditions: Vec<Condition>,
     container_statuses: Vec<ContainerStatus>,
 }
@@ -205,6 +208,66 @@ pub async fn try_end(
     }
     set_state(api, name, None).await?;
     journal.complete(Step::Verify).map(|()| None)
+}
+
+/// What the conversion of a worker does to its pods and volumes.
+///
+/// # Errors
+/// The API refuses, or does not answer.
+pub async fn add_effects(api: &Client, node: &NodeView, findings: &mut Findings) -> Result<()> {
+    let pods = pods_of(api, &node.metadata.name).await?;
+    let ending = pods.iter().filter(|pod| {
+        pod.status.phase == PodPhase::Running && pod.spec.restart_policy == RestartPolicy::Never
+    });
+    let ending = names(ending.map(|pod| pod.metadata.key()));
+    if !ending.is_empty() {
+        let text = format!("they fail: {ending}");
+        findings.add(Outcome::Changes, "pods that never restart", text);
+    }
+    let volumes = marks::former_volumes(&node.metadata);
+    if !volumes.is_empty() {
+        let dirs = names(volumes.values().map(|dir| dir.display()));
+        let text = format!("they are renamed, and links take their places: {dirs}");
+        findings.add(Outcome::CarriedOver, "volumes of local-path", text);
+    }
+    Ok(())
+}
+
+/// Whether the cluster no longer has what the old kubelet of this machine needs.
+///
+/// # Errors
+/// The API refuses, or does not answer.
+pub async fn is_finished(api: &Client, journal: &Journal) -> Result<bool> {
+    let node: NodeView = api.get(known::nodes(), "", own_name(journal)?).await?;
+    Ok(!node.metadata.labels.contains_key(FormerKubeletCa::LABEL))
+}
+
+/// The volumes of local-path that were deleted or moved since the import, with their former nodes.
+///
+/// # Errors
+/// The API refuses, or does not answer.
+pub async fn displaced_volumes(api: &Client) -> Result<Vec<(String, String)>> {
+    let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
+    let volumes: Vec<PersistentVolume> = api
+        .list(known::persistentvolumes(), ListParams::default())
+        .await?;
+    let places = BTreeMap::from_iter(
+        volumes
+            .iter()
+            .map(|v| (&v.metadata.name, v.provisioned_node())),
+    );
+    let mut displaced = Vec::new();
+    for node in nodes {
+        let former = node.metadata.name.clone();
+        let mut names = marks::former_volumes(&node.metadata);
+        names.retain(|name, _| {
+            places
+                .get(name)
+                .is_none_or(|now| now.is_some_and(|now| now != former))
+        });
+        displaced.extend(names.into_keys().map(|name| (name, former.clone())));
+    }
+    Ok(displaced)
 }
 
 /// Marks a Node as one of the old kubelet again, in a cluster that stays with Kontiki.

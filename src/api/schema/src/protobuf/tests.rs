@@ -156,7 +156,7 @@ fn a_string_that_is_cut_within_a_character_is_read() {
     let mut body = encode("v1", "Pod", &json!({"status": {"message": "cut~"}})).expect("encoded");
     let at = body.iter().position(|byte| *byte == b'~').expect("found");
     body[at] = 0xc3;
-    let pod = decode(&body).expect("decoded");
+    let pod = decode(&body).expect("decoded").object;
     assert_eq!(pod["status"]["message"], "cut\u{fffd}");
 }
 

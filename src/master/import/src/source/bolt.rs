@@ -30,7 +30,7 @@ const PAGE_BYTES_MAX: u64 = 128 << 20;
 /// The bytes of a database.
 pub(super) enum Image {
     File { file: File, length: u64 },
-    Scratch(ScratchImage),
+    Scratch(Box<ScratchImage>),
 }
 
 impl Image {

@@ -10,7 +10,7 @@ use super::containerd::HostRuntime;
 use super::unit::{self, Unit};
 use super::{
     ControlPlane, Distribution, EtcdAccess, OldInstallation, OldMachine, OldRuntime, Root,
-    further_api_names, k3s_manifests, k3s_registries, node_name,
+    further_api_names, k3s_manifests, k3s_registries, node_name, secret_file,
 };
 use crate::finding::{Findings, Outcome};
 use crate::options::{
@@ -77,7 +77,7 @@ fn push_file(options: &mut Options, text: &str) -> Result<()> {
         }
         match value {
             Value::Array(items) => {
-                (items.iter()).for_each(|v| options.push(K3S, name, &flag_text(v)))
+                (items.iter()).for_each(|v| options.push(K3S, name, &flag_text(v)));
             }
             value => options.push(K3S, name, &flag_text(value)),
         }
@@ -103,7 +103,7 @@ fn read_options(root: &Root, unit: &Unit) -> Result<Options> {
         .or(arguments.last(K3S, "config"));
     let file = PathBuf::from(file.unwrap_or(CONFIG_FILE));
     let dir = file.with_added_extension("d");
-    let mut further = root.files_below(&dir)?;
+    let mut further = root.files_in(&dir)?;
     further.retain(|name| name.extension().is_some_and(|x| x == "yaml" || x == "yml"));
     for file in [file]
         .into_iter()
@@ -145,7 +145,12 @@ pub(super) fn read(root: &Root, unit: &Unit, config_dir: &Path) -> Result<OldIns
         &mut findings,
     )?);
     let static_pods = config_dir.join("static-pods");
-    for copy in root.copies(&agent_dir.join("pod-manifests"), &static_pods)? {
+    let old_static_pods = agent_dir.join("pod-manifests");
+    for name in root.files_in(&old_static_pods)? {
+        let copy = secret_file(
+            static_pods.join(&name),
+            root.text(old_static_pods.join(name))?,
+        );
         findings.add(Outcome::KeepsRunning, "static pod", copy.path.display());
         files.push(copy);
     }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kontiki_api::view;
+use kontiki_json::Value;
 use kontiki_machine::launch::FileSpec;
 use kontiki_schema::yaml;
 use serde::Deserialize;
@@ -67,7 +68,7 @@ impl Manifests<'_> {
             let text = self.root.text(&path)?;
             let all = yaml::parse_documents(&text).collect::<Result<Vec<_>, _>>();
             let mut objects = all.with_context(|| path.display().to_string())?;
-            objects.retain(|object| object.is_object());
+            objects.retain(Value::is_object);
             let count = objects.len();
             // The plan translates the charts from their objects in the store.
             objects.retain(|object| {

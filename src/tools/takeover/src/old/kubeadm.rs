@@ -1,10 +1,11 @@
 //! Reads a machine that kubeadm has set up: the kubelet's service and configuration, and the static
 //! pods of the control plane.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
-use kontiki_api::view;
+use anyhow::{Context, Result, bail};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_client::Kubeconfig;
 use kontiki_schema::yaml;
 
@@ -24,6 +25,7 @@ const MANIFESTS_DIR: &str = "/etc/kubernetes/manifests";
 
 #[view(of = core_v1::Pod)]
 struct StaticPod {
+    metadata: ObjectMeta,
     spec: PodSpec,
 }
 
@@ -100,15 +102,20 @@ pub(super) fn read(root: &Root, config_dir: &Path) -> Result<OldInstallation> {
 
     let manifests = options.last(KUBELET, "pod-manifest-path");
     let manifests = PathBuf::from(manifests.unwrap_or(MANIFESTS_DIR));
-    for name in root.files_below(&manifests)? {
+    let mut component_files = BTreeMap::new();
+    for name in root.files_in(&manifests)? {
         let path = manifests.join(&name);
-        let stem = name.file_stem().unwrap_or_default();
-        let components = [API_SERVER, CONTROLLER_MANAGER, SCHEDULER, ETCD];
-        if let Some(component) = components.into_iter().find(|component| stem == *component) {
-            let pod = yaml::decode_leniently::<StaticPod>(&root.text(&path)?);
-            let pod = pod.with_context(|| path.display().to_string())?;
+        let pod = yaml::decode_leniently::<StaticPod>(&root.text(&path)?);
+        let pod = pod.with_context(|| format!("{} is no Pod; move it away", path.display()))?;
+        let mut components = [API_SERVER, CONTROLLER_MANAGER, SCHEDULER, ETCD].into_iter();
+        if let Some(component) = components.find(|component| pod.metadata.name == *component) {
+            // The kubelet reads files with any ending.
+            if let Some(first) = component_files.insert(component, path.clone()) {
+                let [first, second] = [first.display(), path.display()];
+                bail!("{first} and {second} both define {component}; move the unused one away");
+            }
             options.push_arguments(component, &pod.spec.arguments());
-        } else if !stem.to_string_lossy().starts_with('.') {
+        } else {
             let copy = config_dir.join("static-pods").join(&name);
             let text = format!("{}, to {}", path.display(), copy.display());
             findings.add(Outcome::KeepsRunning, "static pod", text);

@@ -226,7 +226,7 @@ fn registries_and_the_administrators_manifests_are_translated() {
 fn kubeadms_files_give_the_settings_and_the_paths_on_the_host() {
     let pod = |name: &str, flags: &str| {
         format!(
-            "spec:\n  containers:\n  - command: [{name}, {flags}]\n    \
+            "metadata: {{name: {name}}}\nspec:\n  containers:\n  - command: [{name}, {flags}]\n    \
              volumeMounts: [{{name: v, mountPath: /in-pod}}]\n  volumes: [{{name: v, hostPath: {{path: /srv}}}}]"
         )
     };
@@ -236,12 +236,16 @@ fn kubeadms_files_give_the_settings_and_the_paths_on_the_host() {
     let machine = Machine::with(&[
         ("etc/kubernetes/kubelet.conf", ""),
         (
-            "etc/kubernetes/manifests/kube-apiserver.yaml",
+            "etc/kubernetes/manifests/renamed.yaml",
             &pod("kube-apiserver", api),
         ),
         (
+            "etc/kubernetes/manifests/old/etcd.yaml",
+            &pod("etcd", "--data-dir=/stale"),
+        ),
+        (
             "etc/kubernetes/manifests/kube-controller-manager.yaml",
-            &pod("kcm", signing),
+            &pod("kube-controller-manager", signing),
         ),
         (
             "etc/kubernetes/manifests/etcd.yaml",
@@ -297,6 +301,26 @@ fn kubeadms_files_give_the_settings_and_the_paths_on_the_host() {
         plan.machine.control_plane.unwrap().store,
         Some(root.join("srv"))
     );
+
+    let pem = |body: &str| format!("-----BEGIN X-----\n{body}\n-----END X-----\n");
+    for (name, text) in [("ca.crt", pem("a")), ("both", pem("a") + &pem("b"))] {
+        machine.write(name, text);
+    }
+    for (file, is_blocked) in [("ca.crt", false), ("both", true)] {
+        let flags = format!("{api}, --client-ca-file=/{file}, --service-account-key-file=/{file}");
+        machine.write(
+            "etc/kubernetes/manifests/renamed.yaml",
+            pod("kube-apiserver", &flags),
+        );
+        let plan = machine.plan().unwrap();
+        for flag in ["client-ca-file", "service-account-key-file"] {
+            let subject = format!("kube-apiserver/{flag}");
+            assert_eq!(blockers(&plan).contains(&&*subject), is_blocked);
+        }
+    }
+    machine.write("etc/kubernetes/manifests/etcd.yaml.bak", pod("etcd", "-v"));
+    let error = machine.plan().unwrap_err().to_string();
+    assert!(error.contains("both define etcd"), "{error}");
 }
 
 #[test]

@@ -49,7 +49,7 @@ impl Unit {
         };
         let mut drop_ins = BTreeMap::new();
         for dir in DIRS.map(|dir| Path::new(dir).join(format!("{name}.d"))) {
-            let mut names = root.files_below(&dir)?;
+            let mut names = root.files_in(&dir)?;
             names.retain(|name| name.extension().is_some_and(|ending| ending == "conf"));
             for name in names {
                 drop_ins.entry(name.clone()).or_insert(dir.join(name));

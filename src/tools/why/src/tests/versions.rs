@@ -181,7 +181,7 @@ async fn a_cron_job_that_no_longer_runs_is_found_from_the_pods_of_its_claim() {
             .record(shop.change(2, "CronJob/feed", path, values));
         shop.expect("svc/web", NoFault, &[]).await;
         shop.edit(known::pods(), "web-1", |pod| {
-            pod["spec"]["volumes"] = volumes
+            pod["spec"]["volumes"] = volumes;
         });
         shop.expect("svc/web", verdict, &[text]).await;
     }

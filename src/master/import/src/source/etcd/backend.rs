@@ -70,7 +70,7 @@ pub(super) fn read(database: &Database<'_>, contents: &mut Contents) -> Result<B
     })?;
     contents.facts.etcd_members = read_members(database)?;
     let index = database.get("meta", "consistent_index")?;
-    let index = index.map_or(Ok([0; 8]), |index| index.try_into());
+    let index = index.map_or(Ok([0; 8]), TryInto::try_into);
     let has_authorization = database.get("auth", "authEnabled")? == Some(vec![1]);
     Ok(BackendState {
         consistent_index: u64::from_be_bytes(index.map_err(|_| bad_record())?),

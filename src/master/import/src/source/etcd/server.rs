@@ -56,7 +56,7 @@ pub(in crate::source) fn read(
     let downloaded = std::thread::scope(|threads| threads.spawn(download).join());
     downloaded.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     contents.facts.is_in_use = true;
-    snapshot::read_image(&Image::Scratch(image), contents)
+    snapshot::read_image(&Image::Scratch(image.into()), contents)
 }
 
 impl EtcdServer {

@@ -28,7 +28,7 @@ pub(in crate::source) fn read(
 ) -> Result<()> {
     let file = open_file(path)?;
     let image = match starts_with(&file, ZIP_MAGIC)? {
-        true => Image::Scratch(unzip(file, scratch_dir)?),
+        true => Image::Scratch(unzip(file, scratch_dir)?.into()),
         false => Image::of_file(file)?,
     };
     read_image(&image, contents)

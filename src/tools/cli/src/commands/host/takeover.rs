@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_config::flags::show;
 use kontiki_installation::own_files;
-use kontiki_takeover::{OldInstallation, Root, finish, host};
+use kontiki_takeover::{Journal, OldInstallation, Root, finish, host};
 
 use crate::cluster_access::ClusterAccess;
 use crate::node::{self, NodeArgs};
@@ -138,6 +138,10 @@ fn lock(run_dir: &Path) -> Result<std::fs::File> {
 }
 
 fn ensure_is_unused(data_dir: &Path) -> Result<()> {
+    ensure!(
+        Journal::read(data_dir)?.is_none(),
+        "this machine was converted; `kontiki takeover revert` puts it back"
+    );
     ensure!(
         !own_files::is_data_dir_used(data_dir),
         "this machine is a node of Kontiki already, in {}. If that node is of no use, `kontiki reset` deletes it",

@@ -1,6 +1,6 @@
 //! `kontiki volume list`: compares the directories on the nodes with the PersistentVolumes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -192,6 +192,7 @@ fn combine(volumes: &[PersistentVolume], directories: Directories, now: Timestam
         let phase = (!is_held).then(|| volume.status.phase.to_string());
         rows.insert(metadata.name.clone(), (row, phase, copies.former_nodes));
     }
+    let names = BTreeSet::from_iter(volumes.iter().map(|volume| &volume.metadata.name));
     let mut others = Vec::new();
     for (node, all) in directories {
         for stored in all.unwrap_or_default() {
@@ -219,6 +220,8 @@ fn combine(volumes: &[PersistentVolume], directories: Directories, now: Timestam
                 if other.claim.is_empty() {
                     (other.namespace, other.claim) = (row.namespace.clone(), row.claim.clone());
                 }
+            } else if other.state == "Orphaned" && names.contains(&other.volume) {
+                "Adopting".clone_into(&mut other.state);
             }
             others.push(other);
         }

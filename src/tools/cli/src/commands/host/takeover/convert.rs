@@ -299,13 +299,13 @@ impl Conversion<'_> {
         let waiting = finish::waiting_nodes(api).await?;
         match (&waiting[..], self.journal.entry) {
             ([], Entry::Worker) => {
-                output::print("It was the last one. On a master, run `kontiki takeover finish`.")?
+                output::print("It was the last one. On a master, run `kontiki takeover finish`.")?;
             }
             ([], _) => {
                 super::finish(&cluster_access::client(
                     &self.dirs.config.join(ADMIN_KUBECONFIG),
                 )?)
-                .await?
+                .await?;
             }
             ([next, ..], _) => output::print(&format!(
                 "Nodes to go: {}. Next, run `kontiki takeover convert` on {next}.",

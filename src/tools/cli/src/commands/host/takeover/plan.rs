@@ -10,7 +10,7 @@ use kontiki_client::RestClient;
 use kontiki_config::{Layers, Origin};
 use kontiki_installation::{KontikiConfig, config, host_check, host_facts};
 use kontiki_reconcile::views::NodeView;
-use kontiki_takeover::{ClusterPlan, Journal, OldInstallation, Outcome, Plan, Root, Step};
+use kontiki_takeover::{ClusterPlan, Journal, OldInstallation, Outcome, Plan, Root, Step, turn};
 use tokio::net::TcpStream;
 
 use crate::node::NodeArgs;
@@ -91,7 +91,11 @@ impl MachinePlan {
                     let client = RestClient::new(&plan.machine.node_access()?.into())?;
                     let api = raw::api_client(&client);
                     let node = api.get_opt::<NodeView>(known::nodes(), "", &name).await;
-                    node.context("cannot read this machine's Node")?
+                    let node = node.context("cannot read this machine's Node")?;
+                    if let Some(node) = &node {
+                        turn::add_effects(&api, node, &mut plan.findings).await?;
+                    }
+                    node
                 }
             };
             let node = node.with_context(|| format!("the cluster has no Node {name}"))?;

@@ -31,13 +31,14 @@ pub(super) async fn run(node: &NodeArgs, confirmation: Confirmation) -> Result<(
     };
     let (old, entry) = (journal.old.distribution, journal.entry);
     if !journal.has(Step::BeginRevert) {
-        for volume in host::missing_volumes(&journal) {
+        for (volume, dir) in host::missing_volumes(&journal) {
             output::print(&format!(
-                "The volume {volume} has left this machine since, and its pods will not start: move it back first."
+                "The volume {volume} was deleted or moved since. Its pods will not start until you replace the link {} with its data; `kontiki volume list --host` shows what a machine has.",
+                dir.display()
             ))?;
         }
         match entry {
-            Entry::Worker => prepare_worker(&journal, &config_file, confirmation).await?,
+            Entry::Worker => prepare_worker(&journal, node, &config_file, confirmation).await?,
             _ => prepare_master(&journal, &dirs.config, &config_file, confirmation).await?,
         }
         for copy in host::copy_edited_files(&journal, &dirs.config.with_added_extension("edited"))?
@@ -69,6 +70,7 @@ async fn restart_unconverted(config_dir: &Path, confirmation: Confirmation) -> R
 
 async fn prepare_worker(
     journal: &Journal,
+    node: &NodeArgs,
     config_file: &Path,
     confirmation: Confirmation,
 ) -> Result<()> {
@@ -79,9 +81,18 @@ async fn prepare_worker(
         kontiki.is_none() || !has_stopped || journal.old.distribution != Distribution::K3s,
         "an agent of k3s starts only with a server of k3s; put the masters back first"
     );
+    let api = kontiki.as_ref().map(raw::api_client);
+    if let Some(api) = &api {
+        ensure!(
+            !turn::is_finished(api, journal).await?,
+            "the takeover is finished, so the cluster lacks what the old kubelet needs; put the masters back first"
+        );
+    }
     confirmation.ask("the pods of this machine restart")?;
-    if let Some(client) = kontiki {
-        turn::give_back(&raw::api_client(&client), journal).await?;
+    if let Some(api) = &api {
+        // A running node would write its annotations again.
+        down(&node.teardown_config().await?, Teardown::Down).await?;
+        turn::give_back(api, journal).await?;
     }
     Ok(())
 }
@@ -101,20 +112,33 @@ async fn prepare_master(
     };
     let read = async {
         let client = cluster_access::client(&config_dir.join(ADMIN_KUBECONFIG))?;
-        history::read(&client, &query).await
+        let displaced = turn::displaced_volumes(&raw::api_client(&client)).await?;
+        anyhow::Ok((history::read(&client, &query).await?, displaced))
     };
-    let mut page = read.await;
-    let count = match &mut page {
-        Ok(page) => {
+    let page = read.await;
+    let count = match &page {
+        Ok((page, displaced)) => {
             // The takeover's own changes must not push the others out of the list.
-            page.changes
-                .sort_by_key(|change| change.client == "kontiki");
-            for change in page.changes.iter().take(CHANGES_SHOWN) {
+            let (own, others): (Vec<_>, Vec<_>) =
+                page.changes.iter().partition(|c| c.client == "kontiki");
+            for change in others.iter().take(CHANGES_SHOWN) {
                 let time = kontiki_api::object::time_text(change.time);
                 output::print(&format!("{time}  {}", history::text::summary(change)))?;
             }
+            if others.len() > CHANGES_SHOWN {
+                output::print("`kontiki history` has the earlier ones.")?;
+            }
+            for (volume, node) in displaced {
+                output::print(&format!(
+                    "The volume {volume} was deleted or has left {node}, so its pods will not start. Recover it or move it back first."
+                ))?;
+            }
             let at_least = if page.next.is_some() { "at least " } else { "" };
-            format!("{at_least}{} by people and tools", page.changes.len())
+            format!(
+                "{at_least}{} by people and tools, and {} by the takeover and other kontiki commands",
+                others.len(),
+                own.len()
+            )
         }
         Err(_) => "no master answers, so they cannot be listed".to_owned(),
     };
