@@ -164,6 +164,8 @@ pub struct ContainerLoad {
     pub unreclaimable_bytes: u64,
     /// The limit of its cgroup.
     pub memory_limit_bytes: Option<u64>,
+    /// How much of its limit the pod's cgroup uses, which also has what earlier containers left.
+    pub pod_memory_percent: u64,
     /// The limits on the devices that it has used.
     pub io_limits: Vec<IoLimit>,
     /// In how many of a few samples during the request a thread was in uninterruptible sleep.

@@ -273,7 +273,12 @@ impl LoadHistory {
         now: Instant,
     ) -> Option<(CgroupUsage, ContainerLoad)> {
         let (usage, counters) = self.read(&container.cgroup)?;
+        let parent = container.cgroup.rsplit_once('/');
+        let pod_usage = parent.and_then(|(pod, _)| self.cgroups.usage(pod));
+        let share =
+            |pod: CgroupUsage| (pod.memory_bytes * 100).checked_div(pod.memory_limit_bytes?);
         let mut load = ContainerLoad {
+            pod_memory_percent: pod_usage.and_then(share).unwrap_or(0),
             name: container.name.to_owned(),
             is_measured: true,
             memory_bytes: usage.memory_bytes,

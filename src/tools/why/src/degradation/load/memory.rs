@@ -78,7 +78,7 @@ pub(super) fn thrashing(measured: &Measured<'_>) -> Option<Judgement> {
     let subject = measured.subject();
     let load = measured.load;
     if let Some(limit) = load.memory_limit_bytes
-        && percent(load.memory_bytes, limit) >= FULL_PERCENT_MIN[1]
+        && percent(load.memory_bytes, limit).max(load.pod_memory_percent) >= FULL_PERCENT_MIN[1]
     {
         let message = format!(
             "{subject} is at its memory limit of {}, and {effect}",

@@ -204,6 +204,11 @@ fn caches_at_the_memory_limit_count_only_if_they_are_read_again() {
         "Cause",
         "reads 30 MiB a second again",
     );
+    let mut in_full_pod = at_limit(10, 900, 0);
+    in_full_pod.containers[0].memory_bytes = 70 * MIB;
+    expect(&in_full_pod, "", "");
+    in_full_pod.containers[0].pod_memory_percent = 99;
+    expect(&in_full_pod, "Cause", "at its memory limit");
     expect(
         &at_limit(10, 0, 2),
         "Cause",
