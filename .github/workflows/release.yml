@@ -1,4 +1,4 @@
-# A tag such as v0.2.0 makes a release. docs/install/releases.md lists the secrets and variables.
+# A tag such as v0.2.0 makes a release. docs/internals/releasing.md lists the secrets and variables.
 name: Release
 
 on:
