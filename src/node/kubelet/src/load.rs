@@ -80,9 +80,11 @@ counters! {
         read_bytes,
         /// Bytes written.
         written_bytes,
-        /// What its processes have read from disks, or written to files on them; only with cgroup
-        /// v1, where newer kernels count the four above only on a device that has had a limit.
-        process_io_bytes,
+        /// What its processes have read from disks; only with cgroup v1, where newer kernels count
+        /// the four above only on a device that has had a limit.
+        process_read_bytes,
+        /// What they have written to files on disks; likewise.
+        process_written_bytes,
     }
     /// The counters of the machine.
     NodeCounters {
@@ -109,7 +111,17 @@ counters! {
 impl ContainerCounters {
     /// Whether it has read or written.
     pub fn has_io(&self) -> bool {
-        self.reads + self.writes + self.process_io_bytes > 0
+        self.reads + self.writes + self.disk_bytes() > 0
+    }
+
+    /// The bytes that it has read from disks, by whichever count the kernel keeps.
+    pub fn disk_read_bytes(&self) -> u64 {
+        self.read_bytes.max(self.process_read_bytes)
+    }
+
+    /// These and the bytes that it has written.
+    pub fn disk_bytes(&self) -> u64 {
+        self.disk_read_bytes() + self.written_bytes.max(self.process_written_bytes)
     }
 }
 

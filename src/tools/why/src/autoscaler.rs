@@ -72,6 +72,11 @@ pub(crate) fn scales(autoscaler: &Object, kind: &str, name: &str) -> bool {
     target.kind().get() == kind && target.name().get() == name
 }
 
+pub(crate) fn maximum(autoscaler: &Object) -> Suspect {
+    let metadata = &autoscaler.metadata;
+    Suspect::object("HorizontalPodAutoscaler", metadata, &["spec.maxReplicas"])
+}
+
 pub(crate) fn check_maximum(autoscaler: &Object) -> Outcome {
     let metadata = &autoscaler.metadata;
     let limited = conditions::find(&autoscaler.conditions, "ScalingLimited");
@@ -80,7 +85,6 @@ pub(crate) fn check_maximum(autoscaler: &Object) -> Outcome {
         return Ok(());
     }
     let spec = autoscaler.read::<HorizontalPodAutoscaler>().spec();
-    let maximum = Suspect::object("HorizontalPodAutoscaler", metadata, &["spec.maxReplicas"]);
     let finding = Finding::cause(
         format!(
             "the metrics of the HorizontalPodAutoscaler {} call for more than its maximum of {} replicas",
@@ -92,5 +96,7 @@ pub(crate) fn check_maximum(autoscaler: &Object) -> Outcome {
             inquiry::arguments(metadata)
         ),
     );
-    Err(finding.slow().suspecting([maximum.with(Edit::Lowered)]))
+    Err(finding
+        .slow()
+        .suspecting([maximum(autoscaler).with(Edit::Lowered)]))
 }

@@ -150,6 +150,11 @@ async fn measure<'a>(
     measured
 }
 
+async fn follows_change(inquiry: &Inquiry, finding: &Finding) -> bool {
+    let change = changes::find(inquiry, &finding.evidence.suspects).await;
+    change.is_ok()
+}
+
 /// `is_slow` says that requests or probes were seen to be slow.
 async fn judge_loads(inquiry: &mut Inquiry, pods: &[RunningPod], is_slow: bool) -> Vec<Candidate> {
     let mut found = Vec::new();
@@ -168,10 +173,15 @@ async fn judge_loads(inquiry: &mut Inquiry, pods: &[RunningPod], is_slow: bool) 
                 }
                 Judgement::SlowStart(finding)
                     if finding.verdict == Verdict::Waiting
-                        || changes::find(inquiry, &finding.evidence.suspects)
-                            .await
-                            .is_ok() =>
+                        || follows_change(inquiry, &finding).await =>
                 {
+                    (finding, 100, None)
+                }
+                Judgement::Guess(mut finding) => {
+                    match follows_change(inquiry, &finding).await {
+                        true => finding.verdict = Verdict::Cause,
+                        false => finding.evidence.is_guess = true,
+                    }
                     (finding, 100, None)
                 }
                 Judgement::SlowStart(Finding { message: note, .. }) | Judgement::Note(note) => {
@@ -210,16 +220,21 @@ async fn judge_loads(inquiry: &mut Inquiry, pods: &[RunningPod], is_slow: bool) 
     found
 }
 
-/// A pod gets more load when its workload loses replicas.
+/// A pod gets more load when its workload loses replicas, or its autoscaler may keep fewer.
 async fn add_scaling(inquiry: &Inquiry, pod: &Pod, finding: &mut Finding) {
     if let Some(window) = finding.evidence.more_load_within.clone()
         && let Some(owner) = owners::of_pod(inquiry, &pod.metadata).await
     {
         let replicas = Suspect::object(owner.kind, &owner.object.metadata, &["spec.replicas"]);
-        finding
-            .evidence
-            .suspects
-            .push(replicas.with(Edit::Reduced).within(window));
+        let mut suspects = vec![replicas];
+        let autoscalers = autoscaler::list(inquiry, &pod.metadata.namespace).await;
+        for scaler in autoscalers.unwrap_or_default() {
+            if autoscaler::scales(&scaler, owner.kind, &owner.object.metadata.name) {
+                suspects.push(autoscaler::maximum(&scaler));
+            }
+        }
+        let lowered = |suspect: Suspect| suspect.with(Edit::Reduced).within(window.clone());
+        (finding.evidence.suspects).extend(suspects.into_iter().map(lowered));
     }
 }
 
@@ -406,8 +421,8 @@ fn dismiss_if_healthy(
     inquiry.notes.extend(notes.take(FURTHER_FINDINGS_MAX));
 }
 
-/// A dependency is the cause only of something that was seen to suffer. Also returns the pods of
-/// all dependencies.
+/// A dependency is the cause only of something that was seen to suffer, or after a change that
+/// accounts for its fault. Also returns the pods of all dependencies.
 async fn judge_dependencies(
     inquiry: &mut Inquiry,
     pods: &[RunningPod],
@@ -437,7 +452,7 @@ async fn judge_dependencies(
         let fits = match symptom {
             Some(Symptom::Errors) => finding.evidence.trouble != Trouble::Slow,
             Some(Symptom::Slowness) => true,
-            None => false,
+            None => follows_change(inquiry, finding).await,
         };
         if fits {
             finding.message = format!(
@@ -516,7 +531,9 @@ async fn candidates(inquiry: &mut Inquiry, outcome: &Outcome) -> (Vec<Candidate>
     let mut findings = found.iter().map(|c| &c.finding).chain(earlier);
     let symptom = findings.find_map(|finding| finding.evidence.symptom);
     found.extend(judge_loads(inquiry, &pods, symptom == Some(Symptom::Slowness)).await);
-    dismiss_if_healthy(inquiry, &mut found, |f| f.evidence.is_wait_unmeasured);
+    dismiss_if_healthy(inquiry, &mut found, |f| {
+        f.evidence.is_guess || f.evidence.is_wait_unmeasured
+    });
     if subject == "PersistentVolumeClaim" {
         found.retain(|candidate| candidate.finding.evidence.is_about_disk);
         return (found, symptom);

@@ -112,6 +112,8 @@ pub(crate) struct Evidence {
     pub(crate) is_about_disk: bool,
     /// Set if the node's CPUs are taken, and the container's wait for them cannot be measured.
     pub(crate) is_wait_unmeasured: bool,
+    /// Set if the same measurements can come from a healthy container.
+    pub(crate) is_guess: bool,
     /// Set if the measurements are too few to put the finding down to a change.
     pub(crate) is_tentative: bool,
     /// The pod, the container and the resource whose limit the finding is about.

@@ -105,6 +105,8 @@ pub(crate) enum Judgement {
     Finding(Finding, u64, Option<Shortage>),
     /// The CPU limit has held up the container's first seconds, which may have had requests.
     SlowStart(Finding),
+    /// It is the cause if a change accounts for it.
+    Guess(Finding),
     Note(String),
 }
 
@@ -164,6 +166,7 @@ pub(crate) fn judge(pod: &Pod, pod_load: &PodLoad) -> Vec<Judgement> {
             disk::latency,
             cpu::contention,
             memory::fullness,
+            memory::uncached_reads,
             disk::blocked,
             cpu::slow_start,
             cpu::unmeasured_contention,

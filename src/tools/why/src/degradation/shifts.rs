@@ -17,7 +17,7 @@ fn shifts_requests(kind: &str, field: &FieldChange) -> bool {
     let is_halved = before
         .zip(after)
         .is_some_and(|(before, after)| (1..=before / 2).contains(&after));
-    field.path == "spec.replicas" && is_halved
+    matches!(&*field.path, "spec.replicas" | "spec.maxReplicas") && is_halved
         || kind == "Service" && changes::removed_from_selector(field).is_some()
 }
 

@@ -2,7 +2,7 @@
 
 use kontiki_api::catalogue::{self, known};
 use kontiki_json::{Value, json};
-use kontiki_kubelet::load::NODE_LOAD_PATH;
+use kontiki_kubelet::load::{ContainerCounters, NODE_LOAD_PATH};
 use kontiki_reconcile::history::ChangeVerb;
 
 use super::shop::{CONTAINER, Shop, forbidden, minutes_ago, set_traffic, slow_requests};
@@ -315,6 +315,53 @@ async fn a_slow_dependency_is_the_cause_only_of_requests_that_are_slow() {
         &["may depend on the Service db", "db-1 is throttled"],
     )
     .await;
+    let limit = format!("{CONTAINER}.resources.limits.cpu");
+    shop.record(6, "Deployment/db", &limit, ["1", "20m"]);
+    let change = "lowered the CPU limit of the Deployment db";
+    shop.expect("deploy/web", Cause, &[change]).await;
+    set_traffic(&shop, 200, vec![slot(10, 20, 0)]);
+    shop.expect("deploy/web", NoFault, &[]).await;
+}
+
+#[tokio::test]
+async fn reads_from_disks_at_the_memory_limit_are_a_cause_after_it_was_lowered() {
+    let shop = Shop::new(json!({}));
+    let read_with = |memory_mib: u64| {
+        let counters = ContainerCounters {
+            process_read_bytes: 900 << 20,
+            ..ContainerCounters::default()
+        };
+        let mut load = load(&[counters], 9);
+        load.containers[0].memory_limit_bytes = Some(40 << 20);
+        load.containers[0].memory_bytes = memory_mib << 20;
+        shop.answer("web-1", &load);
+    };
+    read_with(20);
+    shop.expect("deploy/web", NoFault, &[]).await;
+    read_with(39);
+    shop.expect("deploy/web", Unknown, &["reads 30 MiB a second"])
+        .await;
+    set_traffic(&shop, 200, vec![slot(10, 20, 0)]);
+    shop.expect("deploy/web", NoFault, &["its requests are fast, but"])
+        .await;
+    set_traffic(&shop, 200, Vec::new());
+    let limit = format!("{CONTAINER}.resources.limits.memory");
+    shop.record(6, "Deployment/web", &limit, ["256Mi", "40Mi"]);
+    shop.expect("deploy/web", Cause, &["lowered the memory limit"])
+        .await;
+}
+
+#[tokio::test]
+async fn throttling_is_put_down_to_a_lowered_maximum_of_the_autoscaler() {
+    let shop = Shop::new(json!({}));
+    shop.answer("web-1", &slow_requests());
+    let autoscalers = catalogue::by_name("autoscaling", "v2", "horizontalpodautoscalers");
+    let spec = json!({"scaleTargetRef": {"kind": "Deployment", "name": "web"}, "maxReplicas": 1});
+    shop.put(autoscalers.unwrap(), "web", json!({"spec": spec}));
+    let (object, values) = ("HorizontalPodAutoscaler/web", [4.into(), 1.into()]);
+    (shop.api).record(shop.change(1, object, "spec.maxReplicas", values));
+    shop.expect("deploy/web", Cause, &["when alice lowered maxReplicas"])
+        .await;
 }
 
 #[tokio::test]

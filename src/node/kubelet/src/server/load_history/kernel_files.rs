@@ -104,18 +104,18 @@ impl KernelFiles {
             .map(move |id| read(self.proc.join(&id).join("task").join(id).join(file)))
     }
 
-    /// A process includes its threads, and the children that it has waited for.
-    fn process_io_bytes(&self, cgroup: &str) -> u64 {
+    /// The bytes read and written. A process includes its threads, and the children that it has
+    /// waited for.
+    fn process_io_bytes(&self, cgroup: &str) -> [u64; 2] {
         if self.is_cgroup_v2 {
-            return 0;
+            return [0; 2];
         }
         let ids = self.of_cgroup(cgroup, ("cpu", "cgroup.procs"), "");
         if ids.lines().count() > THREADS_MAX {
-            return 0;
+            return [0; 2];
         }
-        let files = ids.lines().map(|id| read(self.proc.join(id).join("io")));
-        let bytes = |io: String| proc_field(&io, "read_bytes:") + proc_field(&io, "write_bytes:");
-        files.map(bytes).sum()
+        let files = Vec::from_iter(ids.lines().map(|id| read(self.proc.join(id).join("io"))));
+        ["read_bytes:", "write_bytes:"].map(|key| files.iter().map(|io| proc_field(io, key)).sum())
     }
 
     /// Whether a thread is in uninterruptible sleep, as during I/O.
@@ -149,6 +149,7 @@ impl KernelFiles {
         let refaults = ["workingset_refault_file ", "workingset_refault_anon "];
         let refaults: u64 = refaults.iter().map(|name| proc_field(&stat, name)).sum();
         let devices = || usage.io.values();
+        let [process_read_bytes, process_written_bytes] = self.process_io_bytes(cgroup);
         ContainerCounters {
             cpu_us,
             periods: usage.cpu_periods,
@@ -168,7 +169,8 @@ impl KernelFiles {
             writes: devices().map(|d| d.writes).sum(),
             read_bytes: devices().map(|d| d.read_bytes).sum(),
             written_bytes: devices().map(|d| d.written_bytes).sum(),
-            process_io_bytes: self.process_io_bytes(cgroup),
+            process_read_bytes,
+            process_written_bytes,
         }
     }
 

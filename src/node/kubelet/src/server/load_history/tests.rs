@@ -248,7 +248,7 @@ async fn a_pod_has_the_disks_of_its_volumes_and_their_limits() {
         assert_eq!(load.containers[0].blocked_percent, 100);
         let counters = load.containers[0].intervals[0].counters;
         assert_eq!(
-            (counters.writes, counters.process_io_bytes),
+            (counters.writes, counters.disk_bytes()),
             (3, if is_v2 { 0 } else { 3000 })
         );
         assert!(machine.history.of_pod("other", "p").await.is_err());

@@ -130,7 +130,7 @@ pub(super) fn latency(measured: &Measured<'_>) -> Option<Judgement> {
     let c = &episode.counters;
     let operations = match own.reads + own.writes {
         // Without counts for each disk, only its volumes say which one it has used.
-        0 if !disk.volumes.is_empty() => own.process_io_bytes / BLOCK_BYTES,
+        0 if !disk.volumes.is_empty() => own.disk_bytes() / BLOCK_BYTES,
         operations => operations,
     };
     if operations * latency_ms(c) < WAIT_MS_MIN && !is_waiting {

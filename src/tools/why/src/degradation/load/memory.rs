@@ -23,6 +23,14 @@ fn at_limit(measured: &Measured<'_>, finding: Finding, slowdown: u64) -> Judgeme
     Judgement::Finding(finding, slowdown, None)
 }
 
+/// The limit, if memory and caches fill it.
+fn reached_limit(measured: &Measured<'_>) -> Option<u64> {
+    let load = measured.load;
+    load.memory_limit_bytes.filter(|limit| {
+        percent(load.memory_bytes, *limit).max(load.pod_memory_percent) >= FULL_PERCENT_MIN[1]
+    })
+}
+
 /// With cgroup v1, the container goes on if the kernel kills another than its first process.
 pub(super) fn kills(measured: &Measured<'_>) -> Option<Judgement> {
     let has_kills = |c: &ContainerCounters, _| Sign::of(c.oom_kills > 0, false);
@@ -76,10 +84,7 @@ pub(super) fn thrashing(measured: &Measured<'_>) -> Option<Judgement> {
         ),
     };
     let subject = measured.subject();
-    let load = measured.load;
-    if let Some(limit) = load.memory_limit_bytes
-        && percent(load.memory_bytes, limit).max(load.pod_memory_percent) >= FULL_PERCENT_MIN[1]
-    {
+    if let Some(limit) = reached_limit(measured) {
         let message = format!(
             "{subject} is at its memory limit of {}, and {effect}",
             text::bytes(limit)
@@ -104,6 +109,30 @@ pub(super) fn thrashing(measured: &Measured<'_>) -> Option<Judgement> {
             Some(Shortage::Memory),
         )
     })
+}
+
+/// The kernel counts no refaults of a file whose inode it has dropped too. Then only the reads
+/// show, and they look like those of a container that reads more data once than any cache holds.
+pub(super) fn uncached_reads(measured: &Measured<'_>) -> Option<Judgement> {
+    let limit = reached_limit(measured)?;
+    let episode = episode(&measured.intervals, SHORTAGE_RECENT_MS, |c, duration_ms| {
+        let reads = c.per_second(duration_ms).disk_read_bytes() >= REFAULT_BYTES_PER_SECOND_MIN;
+        Sign::of(reads, c.cpu_us >= WORK_US_MIN)
+    })?;
+    if episode.counters.disk_read_bytes() < REFAULT_BYTES_MIN.max(2 * limit) {
+        return None;
+    }
+    let message = format!(
+        "{} is at its memory limit of {}, and reads {} a second from disks that do not stay in its cache",
+        measured.subject(),
+        text::bytes(limit),
+        text::bytes((episode.counters.per_second(episode.duration_ms)).disk_read_bytes())
+    );
+    let remedy = "If it reads the same files again and again, raise its memory limit and request.";
+    let finding = Finding::unknown(message).with_remedy(remedy);
+    let finding = finding.slow().since(episode.since);
+    let finding = finding.about_limit(measured.pod, &measured.load.name, "memory");
+    Some(Judgement::Guess(finding))
 }
 
 pub(super) fn fullness(measured: &Measured<'_>) -> Option<Judgement> {

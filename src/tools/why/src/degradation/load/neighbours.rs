@@ -15,16 +15,12 @@ const DISK_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 /// A pod that waits so long in each second lacks CPU time.
 const WAIT_US_MIN: u64 = 200_000;
 
-fn disk_bytes(c: &ContainerCounters) -> u64 {
-    c.process_io_bytes.max(c.read_bytes + c.written_bytes)
-}
-
 fn amount(pod: &PodRates, shortage: Shortage) -> u64 {
     let c = &pod.per_second;
     match shortage {
         Shortage::Cpu => c.cpu_us,
         Shortage::Memory => pod.unreclaimable_bytes,
-        Shortage::Disk => disk_bytes(c) + (c.reads + c.writes) * BYTES_PER_OPERATION,
+        Shortage::Disk => c.disk_bytes() + (c.reads + c.writes) * BYTES_PER_OPERATION,
     }
 }
 
@@ -51,7 +47,7 @@ pub(crate) fn describe(load: &NodeLoad, shortage: Shortage, own: (&str, &str)) -
         let usage = match shortage {
             Shortage::Cpu => format!("uses {}", cpus(c.cpu_us)),
             Shortage::Memory => format!("uses {}", text::bytes(pod.unreclaimable_bytes)),
-            Shortage::Disk => format!("reads and writes {} a second", text::bytes(disk_bytes(c))),
+            Shortage::Disk => format!("reads and writes {} a second", text::bytes(c.disk_bytes())),
         };
         format!("the pod {}/{} {usage}", pod.namespace, pod.name)
     }));

@@ -64,6 +64,7 @@ fn finding_of(pod: &Pod, load: &PodLoad) -> String {
         .map(|judgement| match judgement {
             Judgement::Finding(f, ..) => format!("{:?}: {}", f.verdict, f.message),
             Judgement::SlowStart(f) => format!("Start: {}", f.message),
+            Judgement::Guess(f) => format!("Guess: {}", f.message),
             Judgement::Note(_) => String::new(),
         });
     findings.collect()
@@ -246,7 +247,7 @@ fn a_disk_counts_only_for_a_container_that_uses_it() {
     let mut uncounted = with_disk(0, slow);
     uncounted.containers[0].intervals[0]
         .counters
-        .process_io_bytes = MIB;
+        .process_written_bytes = MIB;
     expect(&uncounted, "Cause", "its volume data");
     expect(&with_disk(90_000, fast), "", "");
     expect(&with_disk(200, (200, 6000, 6000)), "Cause", "takes 30 ms");
@@ -277,7 +278,9 @@ fn a_disk_counts_only_for_a_container_that_uses_it() {
     let mut stuck = with_disk(0, (0, 0, 0));
     stuck.containers[0].blocked_percent = 100;
     expect(&stuck, "Unknown", "completes no I/O");
-    stuck.containers[0].intervals[0].counters.process_io_bytes = MIB;
+    stuck.containers[0].intervals[0]
+        .counters
+        .process_written_bytes = MIB;
     expect(&stuck, "Unknown", "while its disks are idle");
     stuck.node[0].counters.busy_us = stuck.node[0].counters.capacity_us;
     stuck.containers[0].intervals[0].counters.unwatched_cpu_us = 3_000_000;
