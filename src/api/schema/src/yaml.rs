@@ -160,6 +160,15 @@ pub fn decode_leniently<T: DeserializeOwned>(text: &str) -> Result<T, YamlError>
     decode_value(Loader::new(text, YamlSource::UpstreamFile).only_document()?)
 }
 
+/// As [`decode_leniently`], but every scalar except null is the text that was typed. So Go's YAML
+/// library reads `010` and `1e3` into a field of type string.
+///
+/// # Errors
+/// [`YamlError`] if the text is not a single document, or does not fit the type.
+pub fn decode_as_typed<T: DeserializeOwned>(text: &str) -> Result<T, YamlError> {
+    decode_value(Loader::new(text, YamlSource::Texts).only_document()?)
+}
+
 fn decode_value<T: DeserializeOwned>(mut value: Value) -> Result<T, YamlError> {
     if value.is_null() {
         value = Map::new().into();
@@ -208,6 +217,8 @@ enum YamlSource {
     UpstreamFile,
     /// YAML 1.2.
     OwnFile,
+    /// Without numbers and booleans.
+    Texts,
 }
 
 struct Loader<'a> {
@@ -423,6 +434,7 @@ fn scalar(text: String, style: ScalarStyle, tag: Option<&Tag>, source: YamlSourc
     }
     match text.as_str() {
         "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        _ if source == YamlSource::Texts => Value::String(text),
         "y" | "Y" | "yes" | "Yes" | "YES" | "true" | "True" | "TRUE" | "on" | "On" | "ON" => {
             Value::Bool(true)
         }

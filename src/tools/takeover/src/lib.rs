@@ -15,6 +15,7 @@ mod marks;
 mod old;
 mod options;
 mod plan;
+mod pods;
 pub mod turn;
 
 pub use finding::{Finding, Findings, Outcome};

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_api::catalogue::known;
-use kontiki_api::conditions::{self, Condition};
-use kontiki_api::core_v1::{ConditionStatus, PodConditionType, PodPhase, RestartPolicy};
-use kontiki_api::{ObjectMeta, OpenEnum, model, view};
+use kontiki_api::model;
 use kontiki_apiserver::FormerKubeletCa;
 use kontiki_json::Value;
 use kontiki_reconcile::views::NodeView;
@@ -18,47 +16,10 @@ use kontiki_reconcile::{COMPONENT_FAILED, Client, ListParams, NO_SUBRESOURCE, Pa
 use crate::finding::{Findings, Outcome, names};
 use crate::journal::{Entry, Journal, Step};
 use crate::marks::{self, CONVERTING, FORMER_KUBELET, RUNNING};
+use crate::pods::{self, Pod};
 
 /// Two machines that have asked at the same time try again after a part of this time.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-
-#[view(of = core_v1::Pod)]
-struct Pod {
-    metadata: ObjectMeta,
-    spec: PodSpec,
-    status: PodStatus,
-}
-
-#[view(of = core_v1::PodSpec)]
-struct PodSpec {
-    restart_policy: OpenEnum<RestartPolicy>,
-}
-
-#[view(of = core_v1::PodStatus)]
-struct PodStatus {
-    phase: OpenEnum<PodPhase>,
-    conditions: Vec<Condition>,
-    container_statuses: Vec<ContainerStatus>,
-}
-
-#[view(of = core_v1::ContainerStatus)]
-struct ContainerStatus {
-    #[serde(rename = "containerID")]
-    container_id: String,
-}
-
-impl Pod {
-    /// The first container of a pod that is ready, and is meant to stay so.
-    fn ready_container(&self) -> Option<&str> {
-        let ready = conditions::find(&self.status.conditions, PodConditionType::Ready)?;
-        let first = self.status.container_statuses.first()?;
-        (ready.status == ConditionStatus::True).then_some(&first.container_id)
-    }
-
-    fn is_lasting(&self) -> bool {
-        self.spec.restart_policy == RestartPolicy::Always && !self.metadata.is_deleting()
-    }
-}
 
 /// Whether Kontiki runs a Node.
 pub fn is_converted(node: &NodeView) -> bool {
@@ -216,14 +177,7 @@ pub async fn try_end(
 /// The API refuses, or does not answer.
 pub async fn add_effects(api: &Client, node: &NodeView, findings: &mut Findings) -> Result<()> {
     let pods = pods_of(api, &node.metadata.name).await?;
-    let ending = pods.iter().filter(|pod| {
-        pod.status.phase == PodPhase::Running && pod.spec.restart_policy == RestartPolicy::Never
-    });
-    let ending = names(ending.map(|pod| pod.metadata.key()));
-    if !ending.is_empty() {
-        let text = format!("they fail: {ending}");
-        findings.add(Outcome::Changes, "pods that never restart", text);
-    }
+    pods::name_ending(&pods, findings);
     let volumes = marks::former_volumes(&node.metadata);
     if !volumes.is_empty() {
         let dirs = names(volumes.values().map(|dir| dir.display()));

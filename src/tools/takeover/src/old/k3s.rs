@@ -301,7 +301,7 @@ fn control_plane(
         None => (Some(dir.join("db/state.db")), None),
     };
     let keys = root.text(data_dir.join("server/tls/service.key"))?;
-    if keys.matches("-----BEGIN").count() > 1 {
+    if super::pem_blocks(&keys).count() > 1 {
         let text = "service.key has earlier keys, whose tokens are no longer accepted";
         findings.add_loss("k3s/service.key", text);
     }

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_config::RegistryConfig;
-use kontiki_json::Value;
 use kontiki_machine::launch::{FileSpec, registry_files};
 use kontiki_schema::yaml;
 use serde::Deserialize;
 
 use super::Root;
 use crate::finding::{Findings, Outcome, names};
-use crate::options::flag_text;
 
 /// k3s also takes an empty value for each of these parts.
 #[derive(Default, Deserialize)]
@@ -41,9 +39,8 @@ struct Config {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Auth {
-    /// Without quotation marks, these can be numbers.
-    username: Option<Value>,
-    password: Option<Value>,
+    username: Option<String>,
+    password: Option<String>,
     auth: Option<String>,
     identity_token: Option<String>,
     token: Option<String>,
@@ -54,7 +51,7 @@ struct Auth {
 struct Tls {
     ca_file: Option<PathBuf>,
     cert_file: Option<PathBuf>,
-    insecure_skip_verify: bool,
+    insecure_skip_verify: Option<String>,
 }
 
 /// k3s reaches a mirror without a scheme by HTTPS, unless it is on this machine.
@@ -65,14 +62,6 @@ fn mirror_url(endpoint: &str) -> String {
         (false, true) => format!("http://{endpoint}"),
         (false, false) => format!("https://{endpoint}"),
     }
-}
-
-/// Whether the value of a field is as the file spells it. k3s reads `010` and `1e3` as text.
-fn is_as_typed(file_text: &str, field: &str, value: &Value) -> bool {
-    let words = file_text.split(|c: char| c.is_whitespace() || ",:{}".contains(c));
-    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
-    let typed = [field, &flag_text(value)];
-    value.is_string() || words.windows(2).any(|pair| pair == typed)
 }
 
 /// The user name and the password in the field `auth`.
@@ -89,7 +78,7 @@ pub(super) fn translate(
     findings: &mut Findings,
 ) -> Result<Vec<FileSpec>> {
     let text = root.text_if_exists(file)?.unwrap_or_default();
-    let old = yaml::decode_leniently::<Option<Registries>>(&text);
+    let old = yaml::decode_as_typed::<Option<Registries>>(&text);
     let old = old
         .with_context(|| file.display().to_string())?
         .unwrap_or_default();
@@ -122,13 +111,6 @@ pub(super) fn translate(
             lose("default", "the entry for all registries");
             continue;
         }
-        for (field, value) in [("username", &auth.username), ("password", &auth.password)] {
-            ensure!(
-                value.iter().all(|value| is_as_typed(&text, field, value)),
-                "{}: the {field} of {name} reads as a number or a boolean; put it in quotation marks",
-                file.display()
-            );
-        }
         let encoded = auth.auth.as_deref().map(decode_login);
         if encoded == Some(None) || auth.identity_token.or(auth.token).is_some() {
             lose(&name, "a login without user name and password");
@@ -138,11 +120,12 @@ pub(super) fn translate(
         }
         let registry = registries.entry(name).or_default();
         let (username, password) = encoded.flatten().unzip();
-        registry.username = auth.username.as_ref().map(flag_text).or(username);
-        let password = auth.password.as_ref().map(flag_text).or(password);
-        registry.password = password.map(Into::into);
+        registry.username = auth.username.or(username);
+        registry.password = auth.password.or(password).map(Into::into);
         registry.ca = tls.ca_file.map(|file| root.text(file)).transpose()?;
-        registry.skip_verify = tls.insecure_skip_verify;
+        let skips = tls.insecure_skip_verify.map(|text| yaml::decode(&text));
+        let context = || format!("{}: insecure_skip_verify", file.display());
+        registry.skip_verify = skips.transpose().with_context(context)?.unwrap_or(false);
     }
     let dir = config_dir.join("registries");
     if !registries.is_empty() {

@@ -165,10 +165,10 @@ fn the_password_of_a_registry_is_never_changed() {
         anyhow::Ok(file(&plan, "registries/config.json").unwrap().to_owned())
     };
     for typed in ["012345", "1e5", "0x1F", "1.10", "yes"] {
-        let error = logins(&format!("username: u, password: {typed}")).unwrap_err();
-        assert!(error.to_string().contains("quotation marks"), "{error}");
-        let quoted = logins(&format!("username: u, password: '{typed}'")).unwrap();
-        assert!(quoted.contains(&format!(r#""password":"{typed}""#)));
+        for quote in ["", "'"] {
+            let file = logins(&format!("username: u, password: {quote}{typed}{quote}")).unwrap();
+            assert!(file.contains(&format!(r#""password":"{typed}""#)));
+        }
     }
     assert!(
         logins("auth: dTpwOnE=")

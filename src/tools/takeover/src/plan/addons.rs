@@ -1,13 +1,12 @@
 //! Decides which of kube-proxy, CoreDNS and metrics-server a built-in replaces.
 
-use kontiki_api::core_v1::{PodPhase, RestartPolicy};
 use kontiki_api::model;
 use kontiki_schema::yaml;
 
 use super::Plan;
 use super::edits::Edits;
 use super::inventory::{Inventory, in_system};
-use crate::finding::{Outcome, names};
+use crate::finding::Outcome;
 use crate::marks::SYSTEM_NAMESPACE;
 use crate::old::Distribution;
 use crate::options::{K3S, KUBE_PROXY, Options};
@@ -132,19 +131,6 @@ impl Plan {
             let text = "it needs --kubelet-insecure-tls for converted nodes; uninstall it to use \
                         the built-in metrics API";
             self.findings.add(Outcome::KeepsRunning, NAME, text);
-        }
-    }
-
-    /// Names the pods whose containers do not start again.
-    pub(super) fn check_pods(&mut self, cluster: &Inventory) {
-        let ending = cluster.pods.iter().filter(|pod| {
-            pod.status.phase == PodPhase::Running && pod.spec.restart_policy == RestartPolicy::Never
-        });
-        let ending = names(ending.map(|pod| pod.metadata.key()));
-        if !ending.is_empty() {
-            let text = format!("they fail when their node is converted: {ending}");
-            self.findings
-                .add(Outcome::Changes, "pods that never restart", text);
         }
     }
 }

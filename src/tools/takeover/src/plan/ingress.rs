@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use kontiki_api::labels::LabelSelector;
 
 use super::Plan;
-use super::inventory::{Inventory, Peer, Pod, Policy};
+use super::inventory::{Inventory, Peer, Policy};
 use crate::finding::{Outcome, names};
+use crate::pods::Pod;
 
 /// Parts of the names of the images of ingress controllers.
 const CONTROLLER_IMAGES: [&str; 7] = [

@@ -3,61 +3,20 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
-use kontiki_api::core_v1::{PodPhase, RestartPolicy};
 use kontiki_api::labels::LabelSelector;
-use kontiki_api::{ObjectMeta, OpenEnum, view};
+use kontiki_api::{ObjectMeta, view};
 use kontiki_json::Value;
 use kontiki_reconcile::views::NodeView;
 use kontiki_reconcile::volumes::PersistentVolume;
 use serde::de::DeserializeOwned;
 
 use crate::marks::SYSTEM_NAMESPACE;
+use crate::pods::Pod;
 
 /// Any object.
 #[view(unchecked)]
 pub(super) struct Named {
     pub(super) metadata: ObjectMeta,
-}
-
-#[view(of = core_v1::Pod)]
-pub(super) struct Pod {
-    pub(super) metadata: ObjectMeta,
-    pub(super) spec: PodSpec,
-    pub(super) status: PodStatus,
-}
-
-#[view(of = core_v1::PodSpec)]
-pub(super) struct PodSpec {
-    pub(super) node_name: String,
-    pub(super) restart_policy: OpenEnum<RestartPolicy>,
-    pub(super) containers: Vec<Container>,
-    pub(super) security_context: SecurityContext,
-    pub(super) volumes: Vec<Volume>,
-}
-
-#[view(of = core_v1::Container)]
-pub(super) struct Container {
-    pub(super) image: String,
-}
-
-#[view(of = core_v1::PodSecurityContext)]
-pub(super) struct SecurityContext {
-    pub(super) fs_group: Option<i64>,
-}
-
-#[view(of = core_v1::Volume)]
-pub(super) struct Volume {
-    pub(super) persistent_volume_claim: ClaimSource,
-}
-
-#[view(of = core_v1::PersistentVolumeClaimVolumeSource)]
-pub(super) struct ClaimSource {
-    pub(super) claim_name: String,
-}
-
-#[view(of = core_v1::PodStatus)]
-pub(super) struct PodStatus {
-    pub(super) phase: OpenEnum<PodPhase>,
 }
 
 #[view(of = core_v1::ConfigMap)]

@@ -205,7 +205,7 @@ impl Plan {
         self.decide_ingress(cluster);
         self.decide_volumes(cluster, &mut edits);
         self.translate_charts(cluster)?;
-        self.check_pods(cluster);
+        crate::pods::name_ending(&cluster.pods, &mut self.findings);
         let text = "the store, the API server, the scheduler and the controllers, by the master";
         self.findings.add(Outcome::Replaced, "control plane", text);
         let text = format!("the API serves {}", KubernetesVersion::newest().as_str());

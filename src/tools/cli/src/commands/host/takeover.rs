@@ -9,11 +9,11 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_client::{Kubeconfig, RestClient};
 use kontiki_config::flags::show;
 use kontiki_installation::own_files;
-use kontiki_takeover::{Journal, OldInstallation, Root, finish, host};
+use kontiki_takeover::{Journal, OldInstallation, Root, Step, finish, host};
 
 use crate::cluster_access::ClusterAccess;
 use crate::node::{self, NodeArgs};
@@ -138,10 +138,15 @@ fn lock(run_dir: &Path) -> Result<std::fs::File> {
 }
 
 fn ensure_is_unused(data_dir: &Path) -> Result<()> {
-    ensure!(
-        Journal::read(data_dir)?.is_none(),
-        "this machine was converted; `kontiki takeover revert` puts it back"
-    );
+    match Journal::read(data_dir)? {
+        Some(journal) if journal.has(Step::Verify) && !journal.has(Step::BeginRevert) => {
+            bail!("this machine is converted; `kontiki takeover revert` puts it back")
+        }
+        Some(_) => bail!(
+            "the conversion of this machine has begun; `kontiki takeover convert` completes it, and `kontiki takeover revert` undoes it"
+        ),
+        None => {}
+    }
     ensure!(
         !own_files::is_data_dir_used(data_dir),
         "this machine is a node of Kontiki already, in {}. If that node is of no use, `kontiki reset` deletes it",

@@ -10,7 +10,7 @@ use kontiki_client::RestClient;
 use kontiki_config::{Layers, Origin};
 use kontiki_installation::{KontikiConfig, config, host_check, host_facts};
 use kontiki_reconcile::views::NodeView;
-use kontiki_takeover::{ClusterPlan, Journal, OldInstallation, Outcome, Plan, Root, Step, turn};
+use kontiki_takeover::{ClusterPlan, OldInstallation, Outcome, Plan, Root, turn};
 use tokio::net::TcpStream;
 
 use crate::node::NodeArgs;
@@ -198,15 +198,7 @@ impl MachinePlan {
 
 pub(super) async fn run(args: &PlanArgs, format: OutputFormat) -> Result<()> {
     let (_, dirs) = args.node.begin()?;
-    match Journal::read(&dirs.data)? {
-        Some(journal) if journal.has(Step::Verify) && !journal.has(Step::BeginRevert) => {
-            bail!("this machine is converted; `kontiki takeover revert` puts it back")
-        }
-        Some(_) => bail!(
-            "the conversion of this machine has begun; `kontiki takeover convert` completes it, and `kontiki takeover revert` undoes it"
-        ),
-        None => super::ensure_is_unused(&dirs.data)?,
-    }
+    super::ensure_is_unused(&dirs.data)?;
     let planned = MachinePlan::of_this_machine(args).await?;
     format.print(
         &planned.plan.findings,
