@@ -17,6 +17,7 @@ use kontiki_api::{OpenEnum, Resource, catalogue, interned, model, view};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_cluster::admission::parse_manifests;
 use kontiki_cluster::{Addon, AddonManifest, AddonObject, LifecycleTimer, addons, some_of};
+use kontiki_http::{download, shown_url};
 use kontiki_json::Value;
 use kontiki_reconcile::{
     Action, Api, CallError, Client, DeleteOptions, EventRecorder, Informer, ListParams, ObjectRef,
@@ -26,7 +27,6 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use crate::download::{download, shown_url};
 use crate::machines::set_finalizer;
 use crate::operator::COMPONENT;
 use prune::{LiveObject, PRUNE_ANNOTATION, Verdict};
@@ -250,7 +250,9 @@ impl AddonController {
                 (None, Some((_, text))) => text.clone(),
                 (None, None) => {
                     let mut content = Vec::new();
-                    download(&manifest.url, DOWNLOAD_BYTES_MAX, &mut content).await?;
+                    download(&manifest.url, DOWNLOAD_BYTES_MAX, &mut content)
+                        .await
+                        .map_err(|e| e.to_string())?;
                     let hash = hex::encode(Sha256::digest(&content));
                     if hash != manifest.sha256 {
                         return Err(format!(

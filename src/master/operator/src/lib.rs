@@ -17,7 +17,6 @@ mod addons;
 mod backups;
 mod ca_rotation;
 mod controller;
-mod download;
 mod endpoints;
 pub mod epoch;
 mod health_monitor;

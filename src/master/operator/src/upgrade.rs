@@ -6,6 +6,7 @@ use kontiki_api::catalogue;
 use kontiki_api::object::{name, namespace};
 use kontiki_base::{error_chain, files};
 use kontiki_controllers::apps::drain_surge::is_met_by_surge;
+use kontiki_http::download;
 use kontiki_json::Value;
 use kontiki_machine::release::{MANIFEST_FILE, ReleaseManifest, SIGNATURE_FILE};
 use kontiki_model::metadata;
@@ -16,7 +17,6 @@ use kontiki_pushedimages::release::{
 use kontiki_reconcile::views::PodDisruptionBudget;
 use kontiki_reconcile::{CallError, Client, ListParams};
 
-use crate::download::download;
 use crate::operator::Operator;
 use crate::planner::upgrade::{Upgrade, UpgradeFacts};
 
@@ -25,8 +25,9 @@ pub(crate) struct RemoteRelease(String, SignedManifest, ReleaseManifest);
 
 async fn download_document(url: &str, name: &str) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
-    download(&format!("{url}/{name}"), DOCUMENT_BYTES_MAX, &mut content).await?;
-    Ok(content)
+    let url = format!("{url}/{name}");
+    let downloaded = download(&url, DOCUMENT_BYTES_MAX, &mut content).await;
+    downloaded.map(|()| content).map_err(|e| e.to_string())
 }
 
 impl Operator {
@@ -197,7 +198,8 @@ impl Operator {
             let mut to = tokio::fs::File::create(dir.join(name))
                 .await
                 .map_err(failed)?;
-            download(&format!("{url}/{name}"), file.bytes, &mut to).await?;
+            let downloaded = download(&format!("{url}/{name}"), file.bytes, &mut to).await;
+            downloaded.map_err(|e| e.to_string())?;
         }
         let downloaded = ReleaseFiles::read(dir).map_err(failed)?;
         let added = self.parts.images.add_release(downloaded).await;

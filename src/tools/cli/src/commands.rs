@@ -76,6 +76,7 @@ commands! {
     Envtest(offline::envtest::EnvtestCommand),
     #[command(subcommand)] Lab(offline::lab::LabCommand),
     #[command(subcommand)] Machine(offline::machine::MachineCommand),
+    InstallKubectl(offline::install_kubectl::InstallKubectlCommand),
     Completion(offline::completion::CompletionCommand),
     Version(offline::version::VersionCommand),
 }

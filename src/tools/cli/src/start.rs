@@ -11,8 +11,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::LocalBoxFuture;
-use kontiki_api::KubernetesVersion;
-use kontiki_base::Architecture;
 use kontiki_client::ConnectionTimeouts;
 use kontiki_config::machine::MachineRole;
 use kontiki_config::{KubeletSettings, Layers, NodeSettings, Settings, TracingSettings};
@@ -326,15 +324,7 @@ impl NodeStart<'_> {
         )?;
         let path = std::env::var_os("PATH").unwrap_or_default();
         if kontiki_host::command::find_program("kubectl", &path).is_none() {
-            let url = format!(
-                "https://dl.k8s.io/release/{}/bin/linux/{}/kubectl",
-                KubernetesVersion::newest(),
-                Architecture::CURRENT
-            );
-            writeln!(
-                out,
-                "To get kubectl:   curl -fLO {url} && sudo install kubectl /usr/local/bin"
-            )?;
+            writeln!(out, "To get kubectl:   kontiki install-kubectl")?;
         }
         if !self.role.runs_pods() {
             writeln!(

@@ -90,7 +90,9 @@ impl Upgrade<'_> {
             check("release", Ok(format!("all machines have {version}")));
         }
         for (architecture, found) in &facts.releases {
-            let trusted = format!("{version} for {architecture} has a trusted signature");
+            let trusted = format!(
+                "this master trusts the signature of {version} for {architecture}; the keys of other machines are checked when they download it"
+            );
             let needing = self
                 .changing()
                 .filter(|(_, o)| o.architecture == *architecture && !o.has_version(version));

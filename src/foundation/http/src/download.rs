@@ -1,25 +1,39 @@
-//! Downloads releases and manifests. Their callers verify a hash or a signature, so plain HTTP is
-//! allowed.
+//! Downloads files. Callers verify a hash or a signature, so plain HTTP is allowed.
 
 use http_body_util::BodyExt;
 use kontiki_base::error_chain;
-use kontiki_http::ExternalClient;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-type DownloadError = Box<dyn std::error::Error + Send + Sync>;
+use crate::ExternalClient;
 
-/// Writes the content of a URL, which has at most so many bytes. The error has the URL.
-pub(crate) async fn download(
+type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+/// A failed download, with its URL.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot download {url}: {}", error_chain(&**cause))]
+pub struct DownloadError {
+    url: String,
+    cause: Cause,
+}
+
+/// Writes the content of a URL.
+///
+/// # Errors
+/// The server fails, the content has more than `bytes_max`, or it cannot be written.
+pub async fn download(
     url: &str,
     bytes_max: u64,
     to: &mut (dyn AsyncWrite + Send + Unpin),
-) -> Result<(), String> {
+) -> Result<(), DownloadError> {
     let copied = copy(url, bytes_max, to).await;
-    copied.map_err(|e| format!("cannot download {}: {}", shown_url(url), error_chain(&*e)))
+    copied.map_err(|cause| DownloadError {
+        url: shown_url(url),
+        cause,
+    })
 }
 
 /// A URL without its login and its query, which can be secrets, for conditions and Events.
-pub(crate) fn shown_url(url: &str) -> String {
+pub fn shown_url(url: &str) -> String {
     let url = url.split(['?', '#']).next().unwrap_or_default();
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = rest.split('/').next().unwrap_or_default();
@@ -31,7 +45,7 @@ async fn copy(
     url: &str,
     bytes_max: u64,
     to: &mut (dyn AsyncWrite + Send + Unpin),
-) -> Result<(), DownloadError> {
+) -> Result<(), Cause> {
     let response = ExternalClient::new(None)
         .get(url.parse()?, |_| true)
         .await?;
