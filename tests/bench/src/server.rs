@@ -42,7 +42,7 @@ enum Operations {
     All,
     Reads,
     Get,
-    Writes,
+    Writes { clients: usize },
 }
 
 /// Runs the measurements and prints them line by line.
@@ -161,12 +161,12 @@ async fn measure_round(
     operations: Operations,
 ) -> Result<Round> {
     let mut load = LoadClients::connect(server, client, collection).await?;
-    if operations == Operations::Writes {
-        return Ok(load.create_update_delete().await?.into());
+    if let Operations::Writes { clients } = operations {
+        return Ok(load.create_update_delete(clients).await?.into());
     }
     let mut round = vec![("get", load.get().await?)];
     if operations == Operations::All {
-        round.extend(load.create_update_delete().await?);
+        round.extend(load.create_update_delete(requests::CLIENTS).await?);
     }
     if operations != Operations::Get {
         round.push(("list of 2,000", load.list().await?));

@@ -50,10 +50,14 @@ async fn measure_writes(servers: &[ServerUnderTest], print: Print<'_>) -> Result
         clients.push(objects::create_fixtures(&server.admin, 1).await?);
     }
     for (name, collection) in [("ConfigMaps", CONFIG_MAPS), ("custom resources", WIDGETS)] {
-        print(&format!(
-            "Server CPU for {name} of 1 KB; the baseline has no history:"
-        ));
-        compare(servers, &clients, collection, Operations::Writes, print).await?;
+        // Concurrent writes share a Raft entry and a sync, which makes the rest cheaper.
+        for count in [1, CLIENTS] {
+            print(&format!(
+                "Server CPU for {name} of 1 KB, {count} at a time; the baseline has no history:"
+            ));
+            let operations = Operations::Writes { clients: count };
+            compare(servers, &clients, collection, operations, print).await?;
+        }
     }
     Ok(())
 }

@@ -114,6 +114,7 @@ impl<'a> LoadClients<'a> {
     /// them.
     pub(super) async fn create_update_delete(
         &mut self,
+        clients: usize,
     ) -> Result<[(&'static str, OperationStats); 3]> {
         let collection = self.collection;
         // `collection.object(n, resource_version)` is the body of object number `n`. The version is
@@ -133,7 +134,7 @@ impl<'a> LoadClients<'a> {
             Ok(())
         };
         let create = self
-            .run(CLIENTS, StopCondition::Time, request, record_created)
+            .run(clients, StopCondition::Time, request, record_created)
             .await?;
         let created: Vec<(usize, String)> = created.into_inner();
         let all = StopCondition::Count(created.len());
@@ -145,7 +146,7 @@ impl<'a> LoadClients<'a> {
                 collection.object(*n, revision),
             )
         };
-        let update = self.run(CLIENTS, all, request, |_, _| Ok(())).await?;
+        let update = self.run(clients, all, request, |_, _| Ok(())).await?;
         let request = |n| {
             (
                 "DELETE",
@@ -153,7 +154,7 @@ impl<'a> LoadClients<'a> {
                 Bytes::new(),
             )
         };
-        let delete = self.run(CLIENTS, all, request, |_, _| Ok(())).await?;
+        let delete = self.run(clients, all, request, |_, _| Ok(())).await?;
         Ok([("create", create), ("update", update), ("delete", delete)])
     }
 
