@@ -1,5 +1,5 @@
 //! Installs and uses published CustomResourceDefinitions with kubectl.
-//! `docs/workloads/custom-resources.md` lists the files that the directory has to contain.
+//! `docs/internals/real-programs.md` lists the files that the directory has to contain.
 
 use std::collections::BTreeMap;
 use std::path::Path;
