@@ -141,7 +141,7 @@ fn snapshots_and_clones_are_point_in_time_copies() -> Result<()> {
     })
 }
 
-/// Gives a new claim the data of a deleted volume, as docs/storage/local.md describes.
+/// Gives a new claim the data of a deleted volume, as docs/storage/recover.md describes.
 fn recover(node: &TestNode, deleted: &Value) -> Result<()> {
     let mut spec = deleted["spec"].clone();
     spec["claimRef"] = json!({"namespace": "default", "name": "recovered"});
