@@ -1,7 +1,7 @@
 """Runs apicheck.py of the recordings unchanged, and then assigns each step that differs to its causes: apicheck_replay.py RECORDINGS OPTIONS.
 
 A cause removes one known difference from the two answers, which are then compared again, so that it cannot hide another difference.
-docs/reference/api-differences.md describes the causes. The exit status is 1 if a step differs without a known cause.
+docs/internals/api-differences.md describes the causes. The exit status is 1 if a step differs without a known cause.
 """
 import collections
 import copy

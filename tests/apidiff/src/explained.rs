@@ -1,4 +1,4 @@
-//! The known differences. Each has its name and its reason in `docs/reference/api-differences.md`.
+//! The known differences. Each has its name and its reason in `docs/internals/api-differences.md`.
 //!
 //! A cause removes its difference from the two answers before they are compared, so that it cannot
 //! hide another one.
@@ -666,7 +666,7 @@ mod tests {
 
     #[test]
     fn each_cause_is_documented() {
-        let document = include_str!("../../../docs/reference/api-differences.md");
+        let document = include_str!("../../../docs/internals/api-differences.md");
         for (name, _) in causes() {
             assert!(document.contains(&format!("| `{name}` |")), "{name}");
         }

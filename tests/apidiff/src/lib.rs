@@ -1,7 +1,7 @@
 //! Differential testing of the API: sends generated objects and request sequences to Kontiki and to
 //! upstream's `kube-apiserver`, compares the answers, and shrinks each difference to a small case.
 //!
-//! `docs/reference/api-differences.md` describes its use. What is generated depends only on the
+//! `docs/internals/api-differences.md` describes its use. What is generated depends only on the
 //! seed and on the answers of the servers. [`cost`] searches for costly requests with the same
 //! generators.
 

@@ -1,5 +1,5 @@
 //! Replays upstream's recorded answers against an API server without controllers, on an empty
-//! store. `docs/reference/api-differences.md` explains the output.
+//! store. `docs/internals/api-differences.md` explains the output.
 
 use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
