@@ -74,7 +74,7 @@ build-image-tool: release
 test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,podprograms,host,pages,kernel,lifecycle,volumes,takeover,image,arm64,container,package,terraform] [RESUME=1]
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,podprograms,host,pages,kernel,lifecycle,volumes,takeover,soak,image,arm64,container,package,terraform] [RESUME=1]
 	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.
@@ -163,13 +163,13 @@ apidiff: build ## Compares the answers to generated requests with upstream's: ma
 	  $(call option,--objects,$(OBJECTS)) $(call option,--requests,$(REQUESTS)) $(call option,--only,$(ONLY)) \
 	  $(call option,--schemas,$(SCHEMAS)) $(call option,--expressions,$(EXPRESSIONS)) $(call option,--cases,$(CASES))
 
-crdcheck: build build-scenario ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/workloads/custom-resources.md)
+crdcheck: build build-scenario ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/internals/real-programs.md)
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario crdcheck "$(CRDS)"
 
 go-operator: build build-scenario ## An operator on client-go through the loss of leaders: make go-operator OPERATOR=PATH (the program of tests/go-operator)
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario go-operator "$(OPERATOR)"
 
-csi-sidecars: build build-scenario ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/storage/csi.md lists its files)
+csi-sidecars: build build-scenario ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIR (docs/internals/real-programs.md lists its files)
 	KONTIKI_BIN=$(BIN) $(DEBUG_DIR)/scenario csi-sidecars "$(SIDECARS)"
 
 helm-addon: build build-scenario ## A chart through an Addon, with a real Helm: make helm-addon HELM=PATH IMAGE=ARCHIVE (of an image helm:test)

@@ -1,5 +1,6 @@
 //! Checks the relative links and anchors of all Markdown files, and that the book in `docs/` is
-//! closed: its summary lists every page, and no link leads to a file that the book lacks.
+//! closed: its summary lists every page, and no link leads to a file that the book lacks. The
+//! contributors' pages in `docs/` are no part of the book, and have indexes of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +10,15 @@ use super::workspace::{Files, join, parent};
 
 const BOOK: &str = "docs/";
 const SUMMARY: &str = "docs/SUMMARY.md";
+
+/// Path prefixes of the contributors' pages, each with its index. The first match counts.
+const CONTRIBUTOR_INDEXES: [(&str, &str); 5] = [
+    ("docs/internals/index.md", "CONTRIBUTING.md"),
+    ("docs/decisions/index.md", "CONTRIBUTING.md"),
+    ("docs/ARCHITECTURE.md", "docs/internals/index.md"),
+    ("docs/internals/", "docs/internals/index.md"),
+    ("docs/decisions/", "docs/decisions/index.md"),
+];
 
 #[derive(Default)]
 struct Page {
@@ -21,11 +31,15 @@ pub(super) fn check(files: &Files) -> Vec<String> {
     let pages = files.iter().filter(|(path, _)| path.ends_with(".md"));
     let pages: BTreeMap<_, _> = pages.map(|(p, text)| (p.as_str(), parse(text))).collect();
     let mut findings = Vec::new();
-    let summary = pages.get(SUMMARY).into_iter().flat_map(|page| &page.links);
-    let listed: BTreeSet<_> = summary.filter_map(|(_, link)| join(BOOK, link)).collect();
+    let lists = |index: &str, path: &str| {
+        let mut links = pages.get(index).into_iter().flat_map(|page| &page.links);
+        links.any(|(_, link)| join(parent(index), link).is_some_and(|target| target == path))
+    };
     for (&path, page) in &pages {
-        if path.starts_with(BOOK) && path != SUMMARY && !listed.contains(path) {
-            findings.push(format!("{path}: the page is missing in {SUMMARY}"));
+        if let Some(index) = index_of(path)
+            && !lists(index, path)
+        {
+            findings.push(format!("{path}: the page is missing in {index}"));
         }
         for (line, link) in &page.links {
             if let Some(problem) = problem(files, &pages, path, link) {
@@ -34,6 +48,20 @@ pub(super) fn check(files: &Files) -> Vec<String> {
         }
     }
     findings
+}
+
+fn contributor_index(path: &str) -> Option<&'static str> {
+    let mut indexes = CONTRIBUTOR_INDEXES.into_iter();
+    indexes.find_map(|(prefix, index)| path.starts_with(prefix).then_some(index))
+}
+
+fn is_in_book(path: &str) -> bool {
+    path.starts_with(BOOK) && contributor_index(path).is_none()
+}
+
+/// The page that has to link to this one.
+fn index_of(path: &str) -> Option<&'static str> {
+    contributor_index(path).or((is_in_book(path) && path != SUMMARY).then_some(SUMMARY))
 }
 
 fn problem(
@@ -58,7 +86,7 @@ fn problem(
     let lacks_anchor = |page: &Page| !anchor.is_empty() && !page.anchors.contains(anchor);
     if !is_file && !files.keys().any(|path| path.starts_with(&folder)) {
         Some("leads to no file")
-    } else if from.starts_with(BOOK) && !(is_file && target.starts_with(BOOK)) {
+    } else if is_in_book(from) && !(is_file && is_in_book(&target)) {
         Some("leads to no file of the book; name the path without a link")
     } else if pages.get(target.as_str()).is_some_and(lacks_anchor) {
         Some("leads to no heading")
@@ -154,5 +182,40 @@ mod tests {
             unlisted,
             ["docs/a.md: the page is missing in docs/SUMMARY.md"]
         );
+    }
+
+    #[test]
+    fn pages_for_contributors_are_outside_of_the_book_and_in_an_index() {
+        let findings = |changed: (&str, &str)| {
+            let mut pages = files(&[
+                ("CONTRIBUTING.md", "[a](docs/internals/index.md)"),
+                (SUMMARY, "- [A](a.md)"),
+                ("docs/a.md", ""),
+                ("docs/internals/index.md", "[a](b.md)"),
+                ("docs/internals/b.md", "[a](../a.md) [b](../../src)"),
+                ("src/lib.rs", ""),
+            ]);
+            pages.extend(files(&[changed]));
+            check(&pages).join("\n")
+        };
+        assert_eq!(findings(("docs/a.md", "")), "");
+        for (changed, expected) in [
+            (("docs/a.md", "[a](internals/b.md)"), "no file of the book"),
+            (
+                (SUMMARY, "- [A](a.md)\n- [B](internals/b.md)"),
+                "no file of the book",
+            ),
+            (
+                ("docs/internals/c.md", ""),
+                "missing in docs/internals/index.md",
+            ),
+            (
+                ("docs/decisions/1.md", ""),
+                "missing in docs/decisions/index.md",
+            ),
+            (("CONTRIBUTING.md", ""), "missing in CONTRIBUTING.md"),
+        ] {
+            assert!(findings(changed).contains(expected), "{changed:?}");
+        }
     }
 }
