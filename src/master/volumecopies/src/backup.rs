@@ -67,7 +67,7 @@ fn is_at(site: &Site, last: &LastBackup) -> bool {
 }
 
 impl Cluster {
-    async fn backup_site(&self, members: &[Member]) -> Result<Site> {
+    async fn backup_site(&self, members: &[Member], is_requested: bool) -> Result<Site> {
         if let Some(destination) = self.storage.remote_destination().await? {
             return Ok(Site::Destination(destination));
         }
@@ -83,7 +83,12 @@ impl Cluster {
         let mut candidates = self.storage_candidates();
         candidates.exclude(own, "node(s) have the volume");
         let is_alone = kept.is_none() && candidates.allowed().next().is_none();
-        if is_alone || self.storage.config().disk_percent == 0 {
+        let has_room = self.storage.config().disk_percent > 0;
+        // It protects from mistakes, and the conditions go on saying that the volume has none.
+        if is_requested && has_room && self.storage.nodes.list().len() == 1 {
+            return Ok(Site::Node(self.yielding_node(own)));
+        }
+        if is_alone || !has_room {
             return Err(CopyError::Refused(
                 "no other machine can store the backup: set spec.backups.destination to a bucket, or add a worker".into(),
             ));
@@ -141,7 +146,8 @@ impl Cluster {
         repositories: &mut Vec<VolumeRepository>,
         (reporter, token): (&Reporter, &CancellationToken),
     ) -> Result<()> {
-        let (site, key) = (self.backup_site(members).await?, self.storage.keys.newest());
+        let site = self.backup_site(members, request.is_some()).await?;
+        let key = self.storage.keys.newest();
         let (mut volumes, mut proven) = (Vec::new(), Vec::new());
         for member in members {
             let name = self.storage.repository_name(member.name(), &key);

@@ -184,6 +184,10 @@ impl Cluster {
         let last = find()?.copies().backup;
         let last = last.ok_or_else(|| CopyError::Waiting("its record was removed".into()))?;
         reporter.update(|status| status.backup = Some(last.id.clone()));
-        Ok(format!("the backup {} is in {}", last.id, last.repository))
+        let mut message = format!("the backup {} is in {}", last.id, last.repository);
+        if kontiki_cluster::volumes::storing_node(&last) == Some(member.node()) {
+            message += ", on the volume's own node: it does not outlive that node's disk";
+        }
+        Ok(message)
     }
 }

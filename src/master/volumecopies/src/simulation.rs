@@ -558,6 +558,24 @@ async fn backups_leave_a_machine_that_is_being_removed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_only_node_stores_a_requested_backup_and_says_so() {
+    let mut world = World::new(0, &json!({}));
+    for node in world.nodes.split_off(1) {
+        world.api.remove(known::nodes(), "", &node.machine.name);
+    }
+    world.elect().await;
+    (world.until("the pod runs", |world| world.written.0 > 3)).await;
+    (world.request(volume_backups(), json!({"claim": VOLUMES[0]}))).await;
+    let status = world.api.objects(volume_backups())[0]["status"].to_string();
+    assert!(status.contains("on the volume's own node"), "{status}");
+    std::fs::remove_dir_all(world.nodes[0].machine.root.join(VOLUMES[1])).expect("removed");
+    let restore = json!({"claim": VOLUMES[0], "overwrite": VOLUMES[0]});
+    world.request(volume_restores(), restore).await;
+    assert!(rows(&world.nodes[0].machine.root.join(VOLUMES[0])) > 3);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn data_is_overwritten_only_on_request_and_is_then_kept_aside() {
     let mut world = World::start(0, json!({})).await;
     world

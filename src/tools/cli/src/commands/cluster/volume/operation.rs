@@ -178,9 +178,9 @@ impl Operation {
     fn outcome(&self) -> String {
         let (subject, status) = (self.subject(), &self.status);
         let mut line = match (self.kind, &status.backup, &status.node) {
-            (OperationKind::Backup, Some(id), _) => format!(
-                "{subject} has the backup {}, which is kept until `{}`",
-                short_id(id),
+            (OperationKind::Backup, ..) => format!(
+                "{subject}: {}. It is kept until `{}`",
+                status.message,
                 self.delete_command()
             ),
             (OperationKind::Move, _, Some(node)) => format!("{subject} is on {node}"),
@@ -404,7 +404,7 @@ mod tests {
         let all = [
             (
                 OperationKind::Backup,
-                json!({"phase": "Succeeded", "backup": "0123456789ab"}),
+                json!({"phase": "Succeeded", "message": "the backup 01234567 is in s3://b"}),
             ),
             (
                 OperationKind::Move,
@@ -419,7 +419,7 @@ mod tests {
         let all = all.map(|(kind, status)| operation(kind, status));
         assert_eq!(
             outcomes(&all),
-            "shop/data has the backup 01234567, which is kept until `kubectl delete volumebackup data-x -n shop`\n\
+            "shop/data: the backup 01234567 is in s3://b. It is kept until `kubectl delete volumebackup data-x -n shop`\n\
              shop/data is on b; its pods were without it for 3 s\n"
         );
         assert_eq!(
