@@ -106,6 +106,7 @@ fn the_snapshots_of_every_format_are_restored() -> Result<()> {
         ("ed9b1446", Some("encryption.key"), false),
         ("de2cc55b", Some("recovery.key"), true),
         ("34124078", Some("recovery.key"), true),
+        ("0.3.0", Some("recovery.key"), true),
     ]) {
         let (mut master, fixture) = (TestMaster::new(&program, n)?, tempfile::tempdir()?);
         let dir = fixture.path().display().to_string();

@@ -199,3 +199,12 @@ fn a_cluster_of_0_2_opens_with_its_local_volumes_and_is_upgraded() -> Result<()>
     cluster.check_settings("master-1", &["backups.interval ClusterConfig 6h"])?;
     cluster.check_volume()
 }
+
+#[test]
+fn a_cluster_of_0_3_opens_with_its_history() -> Result<()> {
+    let cluster = StoredCluster::start("0.3.0")?;
+    cluster.check_objects()?;
+    cluster.check_volume()?;
+    cluster.run("master-1", "kontiki undo secret/former -n shop --yes")?;
+    cluster.wait_for_kubectl("get secret/former -o jsonpath={.data.pin}", "OTk5OQ==")
+}
