@@ -32,6 +32,8 @@ mod repair;
 mod restore;
 // Drains and changed configuration.
 mod routine_changes;
+// An hour under load, for `make test-all`.
+mod soak;
 // The disks of earlier programs.
 mod stored_data;
 mod undo;

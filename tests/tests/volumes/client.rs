@@ -56,13 +56,13 @@ impl Connection {
 
 /// Commits until it is dropped. Each transaction adds a row, and changes one anywhere in the
 /// large table.
-pub(super) struct Client {
+pub(crate) struct Client {
     /// The rows, with the times at which their commits were acknowledged.
     acknowledged: Arc<Mutex<Vec<(u64, Timestamp)>>>,
 }
 
 impl Client {
-    pub(super) fn start(machine: &NetworkNamespace, document_count: u64) -> Client {
+    pub(crate) fn start(machine: &NetworkNamespace, document_count: u64) -> Client {
         let acknowledged = Arc::new(Mutex::new(Vec::new()));
         let record = Arc::downgrade(&acknowledged);
         machine.spawn_thread(move || {
@@ -90,7 +90,7 @@ impl Client {
     }
 
     /// Waits for the first acknowledgement after a time, and returns its time.
-    pub(super) fn first_after(&self, time: Timestamp, deadline: Duration) -> Result<Timestamp> {
+    pub(crate) fn first_after(&self, time: Timestamp, deadline: Duration) -> Result<Timestamp> {
         wait::until("PostgreSQL commits", deadline, || {
             let acknowledged = self.acknowledged.lock();
             let first = acknowledged.get(acknowledged.partition_point(|row| row.1 <= time));
@@ -99,7 +99,7 @@ impl Client {
     }
 
     /// The longest time between two acknowledgements, of which the second is after `time`.
-    pub(super) fn longest_pause_since(&self, time: Timestamp) -> Duration {
+    pub(crate) fn longest_pause_since(&self, time: Timestamp) -> Duration {
         let acknowledged = self.acknowledged.lock();
         let pairs = acknowledged.windows(2).filter(|pair| pair[1].1 > time);
         let pauses = pairs.map(|pair| pair[1].1.duration_since(pair[0].1).unsigned_abs());
@@ -108,7 +108,7 @@ impl Client {
 
     /// Checks that the database has all acknowledged rows, except for the last ones of the period
     /// `at_risk`, which are then forgotten. Returns the numbers of kept and of lost rows.
-    pub(super) fn check_rows(
+    pub(crate) fn check_rows(
         &self,
         read_rows: impl FnOnce() -> Result<HashSet<u64>>,
         at_risk: &Range<Timestamp>,
