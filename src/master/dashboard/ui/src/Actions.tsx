@@ -4,9 +4,11 @@
 import { useEffect, useState } from "preact/hooks";
 import { ApiError, call, ignoring, patch, post, sleep, type KubeObject } from "./api";
 import { Confirm, Field, type Confirmed } from "./forms";
+import { announce } from "./Notices";
 import { hasEnded, qualifiedName } from "./objects";
 import { counted } from "./parts";
 import { apiPath, byId, list, may, ROLLED_OUT, selectorText, WORKLOADS, type Resource } from "./resources";
+import { guardWork } from "./router";
 
 const DRAIN_INTERVAL_MS = 2000;
 /** The annotations and the limits of a drain, as in `kontiki_reconcile::drain` and `kontiki_join::drain`. */
@@ -28,8 +30,10 @@ interface Action {
   isDanger?: boolean;
   /** What else it affects. */
   impact?: (object: KubeObject) => Promise<string>;
-  /** Runs for all objects before `run` does for any. */
-  prepare?: (object: KubeObject) => Promise<unknown>;
+  /** Each runs for all objects before the next one, or `run`, does for any. */
+  preparations?: ((object: KubeObject) => Promise<unknown>)[];
+  /** What the user should know afterwards, from the objects as `run` has returned them. */
+  outcome?: (results: KubeObject[]) => string;
   run: (object: KubeObject, confirmed: Confirmed) => Promise<unknown>;
 }
 
@@ -45,6 +49,12 @@ async function evictable(node: string): Promise<KubeObject[]> {
   const staysOnNode = ({ metadata }: KubeObject) =>
     metadata.ownerReferences?.some((o) => o.kind === "DaemonSet") || metadata.annotations?.["kubernetes.io/config.mirror"];
   return (await list("pods", "", { fieldSelector: `spec.nodeName=${node}` })).filter((pod) => !staysOnNode(pod));
+}
+
+/** Throws if a node has pods that an eviction would lose. */
+function refuseBarePods(pods: KubeObject[], state: string) {
+  const bare = pods.filter((pod) => !hasController(pod) && !hasEnded(pod) && !pod.metadata.deletionTimestamp);
+  if (bare.length) throw new Error(`${state} No controller would replace these pods, so delete them yourself: ${names(bare)}`);
 }
 
 async function podsOnNode({ metadata }: KubeObject, verb: string): Promise<string> {
@@ -74,8 +84,18 @@ function isHeld(pod: KubeObject, node: KubeObject, elapsedSeconds: number): bool
 
 async function drain(path: string, node: string, confirmed: Confirmed) {
   const request = (value: string | null) => patch(path, { metadata: { annotations: { [DRAIN_REQUEST]: value, [DRAIN_STATUS]: null } } });
-  await request(JSON.stringify({ time: new Date(), waitSeconds: REPLACEMENT_WAIT_SECONDS }));
-  await evictUntilEmpty(path, node, confirmed).finally(() => request(null));
+  const release = guardWork(`The drain of ${node} would stop.`);
+  const onCancel = () => announce(`The drain of ${node} was cancelled. The node stays cordoned, and evicted pods do not return.`);
+  confirmed.signal.addEventListener("abort", onCancel);
+  try {
+    await request(JSON.stringify({ time: new Date(), waitSeconds: REPLACEMENT_WAIT_SECONDS }));
+    await evictUntilEmpty(path, node, confirmed);
+  } finally {
+    confirmed.signal.removeEventListener("abort", onCancel);
+    release();
+    await request(null);
+  }
+  return call(path);
 }
 
 async function evictUntilEmpty(path: string, node: string, { report, signal }: Confirmed) {
@@ -86,9 +106,7 @@ async function evictUntilEmpty(path: string, node: string, { report, signal }: C
     const left = await evictable(node);
     if (!left.length) return;
     const running = left.filter((pod) => !pod.metadata.deletionTimestamp);
-    const unmanaged = running.filter((pod) => !hasController(pod) && !hasEnded(pod));
-    if (unmanaged.length)
-      throw new Error(`The node is cordoned. No controller would replace these pods, so delete them yourself: ${names(unmanaged)}`);
+    refuseBarePods(left, "The node is cordoned.");
     let obstacle = "";
     for (const pod of running) {
       signal.throwIfAborted();
@@ -116,6 +134,13 @@ async function removeMachine(path: string, uid: string, remove: () => Promise<un
     if (error instanceof ApiError && error.code === 403) await annotate(null);
     throw error;
   });
+}
+
+/** The answer to a deletion is the object itself if it is still there. */
+function heldDeletions(answers: KubeObject[]): string {
+  const held = answers.filter(({ metadata }) => metadata?.deletionTimestamp && metadata.finalizers?.length);
+  const finalizers = [...new Set(held.flatMap(({ metadata }) => metadata.finalizers!))].join(", ");
+  return held.length ? `The deletion of ${names(held)} has begun, and waits for the finalizers ${finalizers}.` : "";
 }
 
 async function podCount(path: string): Promise<string> {
@@ -195,8 +220,9 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
         "A drain cordons the node, and evicts its pods as their budgets allow. The only pod of a Deployment is replaced first. The pods' emptyDir volumes are lost.",
       isDanger: true,
       impact: async (node) => (await podsOnNode(node, "evicts")) + (await podsThatWait(node.metadata.name)),
-      // Otherwise pods would move to a node that is drained next.
-      prepare: cordon(true),
+      // All are cordoned first, or pods would move to a node that is drained next.
+      preparations: [async (node) => refuseBarePods(await evictable(node.metadata.name), "No node was cordoned."), cordon(true)],
+      outcome: (nodes) => `Drained, and cordoned until you choose Uncordon: ${names(nodes)}.`,
       run: (node, confirmed) => drain(path(node), node.metadata.name, confirmed),
     },
     resource.verbs.includes("delete") &&
@@ -210,6 +236,7 @@ function actionsFor(resource: Resource, objects: KubeObject[]): Action[] {
             : "This cannot be undone. What an object owns or contains is deleted with it.",
         isDanger: true,
         impact: (object) => losses(id, path(object), object),
+        outcome: heldDeletions,
         run: (object) => {
           const { uid } = object.metadata;
           const body = { propagationPolicy: "Background", preconditions: { uid } };
@@ -232,25 +259,30 @@ interface DialogProps {
 function ActionDialog({ action, resource, objects, onDone, onClose }: DialogProps) {
   const [impacts, setImpacts] = useState<string[]>();
   /** A second try leaves out what has succeeded. */
-  const [done] = useState(new Set<KubeObject>());
+  const [done] = useState(new Map<KubeObject, unknown>());
   useEffect(() => {
     const impact = (object: KubeObject) => action.impact?.(object).catch((error) => `what it affects is not known: ${error.message}`) ?? "";
     Promise.all(objects.slice(0, IMPACTS_MAX).map(impact)).then(setImpacts);
   }, []);
   const run = async (confirmed: Confirmed) => {
     const [left, failures] = [objects.filter((object) => !done.has(object)), [] as string[]];
-    for (const object of left) await action.prepare?.(object);
+    for (const prepare of action.preparations ?? []) for (const object of left) await prepare(object);
     for (const object of left) {
       confirmed.signal.throwIfAborted();
       if (objects.length > 1) confirmed.report(`${done.size} of ${objects.length} done…`);
       await action.run(object, confirmed).then(
-        () => done.add(object),
+        (result) => done.set(object, result),
         (error) => failures.push(objects.length > 1 ? `${qualifiedName(object)}: ${error.message}` : error.message),
       );
     }
-    if (!failures.length) return onDone();
+    if (!failures.length) onDone();
+    const results = [...done.values()].filter(Boolean) as KubeObject[];
+    const outcome = results.length > 0 && action.outcome?.(results);
+    if (outcome) announce(outcome);
+    if (!failures.length) return;
     const summary = objects.length > 1 ? [`${failures.length} of ${objects.length} failed.`] : [];
-    throw new Error([...summary, ...failures.slice(0, NAMES_MAX)].join("\n"));
+    const more = failures.length > NAMES_MAX ? [`And ${failures.length - NAMES_MAX} more.`] : [];
+    throw new Error([...summary, ...failures.slice(0, NAMES_MAX), ...more].join("\n"));
   };
   const [{ metadata, spec }] = objects;
   const target =

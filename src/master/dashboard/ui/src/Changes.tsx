@@ -37,6 +37,8 @@ interface HistoryPage {
 }
 
 const VERBS: Record<Change["verb"], [string, Tone]> = { create: ["created", "good"], update: ["changed", ""], delete: ["deleted", "bad"] };
+const HISTORY_PATH = "/kontiki/v1/history";
+const POLL_MS = 5000;
 const ONE_LINE_LENGTH_MAX = 120;
 
 const timeText = (time: string) => time.replace(/\.\d+/, "");
@@ -99,10 +101,26 @@ function Entry({ change }: { change: Change }) {
   );
 }
 
+/** The last change of the spec of an object without a namespace, if the history has it. */
+export function LastChange(selected: { kind: string; name: string }) {
+  const { data, error } = usePoll<HistoryPage>(withQuery(HISTORY_PATH, selected), POLL_MS);
+  const last = data?.changes.find(({ fields }) => fields?.some(({ path }) => /^spec\b/.test(path)));
+  if (!last)
+    return <p class="quiet">{error ? `The change is not shown: ${error.message}` : data && "The history does not have the change."}</p>;
+  return (
+    <section class="changes" aria-label="Last change">
+      <ol>
+        <Entry change={last} />
+      </ol>
+      <a href={href({ path: [selected.kind, selected.name], query: { tab: "changes" } })}>Earlier changes</a>
+    </section>
+  );
+}
+
 /** Without a kind and a name, those of all objects in the namespace, or in the cluster. */
 export default function Changes(selected: { namespace: string; kind?: string; name?: string }) {
   const { user, before } = route.value.query;
-  const { data, error } = usePoll<HistoryPage>(withQuery("/kontiki/v1/history", { ...selected, user, before }), 5000);
+  const { data, error } = usePoll<HistoryPage>(withQuery(HISTORY_PATH, { ...selected, user, before }), POLL_MS);
   if (!data) return <Problem text={error?.message} />;
   if (!data.completeSince)
     return <Problem text="This cluster keeps no history: its `store.historyRetention` is 0s, or its upgrade is not finalized." />;

@@ -3,6 +3,7 @@
 import { useState } from "preact/hooks";
 import { ApiError, call, ignoring, sleep, withQuery, type KubeObject } from "./api";
 import { Code } from "./Code";
+import { useDraft } from "./drafts";
 import { useTask } from "./forms";
 import { editable, write, type Written } from "./manifests";
 import { Badge, Card, counted, ObjectLink, Problem, Table, type Tone } from "./parts";
@@ -16,7 +17,9 @@ const SAMPLE =
 const DISCOVERY_TRIES_MAX = 20;
 const DISCOVERY_INTERVAL_MS = 500;
 /** Other objects need these, wherever they stand in the text. */
-const FIRST_KINDS = ["Namespace", "CustomResourceDefinition"];
+const FIRST_KINDS = ["Namespace", "CustomResourceDefinition", "PriorityClass", "RuntimeClass", "ServiceAccount", "ClusterRole", "Role"];
+/** Up to this many new objects are shown unfolded. */
+const UNFOLDED_MAX = 3;
 const OUTCOMES = {
   create: ["Will be created", ""],
   change: ["Will be changed", "warn"],
@@ -59,7 +62,8 @@ async function objectsIn(text: string): Promise<KubeObject[]> {
     .map((o) => `${o.kind} ${namespaceOf(o)}/${o.metadata.name} (${o.apiVersion})`);
   const twice = names.find((name, index) => names.indexOf(name) !== index);
   if (twice) throw new Error(`The text has the ${twice} twice, and the second would replace the first. Remove one.`);
-  return objects.sort((a, b) => Number(FIRST_KINDS.includes(b.kind)) - Number(FIRST_KINDS.includes(a.kind)));
+  const rank = ({ kind }: KubeObject) => [...FIRST_KINDS, kind].indexOf(kind);
+  return objects.sort((a, b) => rank(a) - rank(b));
 }
 
 const namespaceOf = (object: KubeObject) => object.metadata.namespace || namespace() || "default";
@@ -79,7 +83,7 @@ async function apply(object: KubeObject, isDryRun: boolean): Promise<Step> {
 }
 
 function failure(object: KubeObject, { message }: Error): Step {
-  return { object, outcome: "failed", notices: [message.replace(/^failed to create typed patch object \(.*?\): /, "")] };
+  return { object, outcome: "failed", notices: [message] };
 }
 
 const defines = (definition: KubeObject, { apiVersion, kind }: KubeObject) =>
@@ -98,7 +102,7 @@ async function review(objects: KubeObject[]): Promise<Step[]> {
       const isMissing = ({ kind, metadata }: KubeObject) =>
         kind === "Namespace"
           ? metadata.name === namespaceOf(object) && (error as ApiError).code === 404
-          : error.message.includes(`"${metadata.name}" not found`);
+          : [`"${metadata.name}" not found`, `no ${kind} with name ${metadata.name} `].some((text) => error.message.includes(text));
       const needed = created.find((other) => defines(other, object) || (isRefusal && isMissing(other)));
       if (!needed) return failure(object, error);
       return { object, outcome: "create", notices: [`Checked once the ${needed.kind} ${needed.metadata.name} exists.`] };
@@ -118,6 +122,7 @@ async function applyAll(steps: Step[], report: (steps: Step[]) => void) {
     all[index] = await apply(object, false).catch((error) => failure(object, error));
     report([...all]);
   }
+  return all;
 }
 
 function Steps({ steps }: { steps: Step[] }) {
@@ -136,6 +141,7 @@ function Steps({ steps }: { steps: Step[] }) {
       <span class="message">{notices.join(" ")}</span>,
     ];
   });
+  const created = steps.filter(({ outcome }) => outcome === "create");
   return (
     <div class="cards">
       <Card wide title={counted(steps.length, "object")}>
@@ -151,23 +157,40 @@ function Steps({ steps }: { steps: Step[] }) {
           )
         );
       })}
+      {created.length > 0 && (
+        <Card wide title="New objects">
+          {created.map(({ object, after }) => (
+            <details open={created.length <= UNFOLDED_MAX}>
+              <summary>
+                {object.kind} {(after ?? object).metadata.name}
+                {after && <span class="quiet">, with its defaults</span>}
+              </summary>
+              <pre>{editable(after ?? object).replace(/^ {2}uid: .*\n/m, "")}</pre>
+            </details>
+          ))}
+        </Card>
+      )}
     </div>
   );
 }
 
 export default function Create() {
-  const [text, setText] = useState(SAMPLE);
-  /** Changes when a file replaces the text of the editor. */
-  const [opened, setOpened] = useState(0);
+  const [draft, setDraft] = useDraft<string>("the text in Create", { path: ["create"] });
+  /** The text that would be no loss. */
+  const [saved, setSaved] = useState(SAMPLE);
+  const text = draft ?? saved;
+  const setText = (changed: string) => setDraft(changed === saved ? undefined : changed);
   const [steps, setSteps] = useState<Step[]>();
   const [isApplied, setApplied] = useState(false);
   const task = useTask();
   const count = (...outcomes: Step["outcome"][]) => steps!.filter((step) => outcomes.includes(step.outcome)).length;
-  const open = (files: File[]) =>
-    task.start(async () => {
-      setText((await Promise.all(files.map(textOf))).join("\n---\n"));
-      setOpened(opened + 1);
-    });
+  const open = (files: File[]) => task.start(async () => setText((await Promise.all(files.map(textOf))).join("\n---\n")));
+  const finish = (results: Step[]) => {
+    setApplied(true);
+    if (results.some(({ outcome }) => outcome === "failed")) return;
+    setSaved(text);
+    setDraft(undefined);
+  };
   const back = () => {
     setSteps(undefined);
     setApplied(false);
@@ -190,7 +213,7 @@ export default function Create() {
               class="primary"
               hidden={isApplied}
               disabled={task.isBusy || !!status()}
-              onClick={() => task.start(() => applyAll(steps, setSteps).then(() => setApplied(true)))}
+              onClick={() => task.start(() => applyAll(steps, setSteps).then(finish))}
             >
               Apply
             </button>
@@ -214,12 +237,13 @@ export default function Create() {
                 onChange={({ currentTarget }) => currentTarget.files!.length && open([...currentTarget.files!])}
               />
             </label>
+            {draft !== undefined && <button onClick={() => setDraft(undefined)}>Discard</button>}
             <span class="quiet">Objects without a namespace go to {namespace() || "default"}.</span>
           </>
         )}
       </div>
       <Problem text={task.error} />
-      {steps ? <Steps steps={steps} /> : <Code key={opened} text={text} onChange={setText} />}
+      {steps ? <Steps steps={steps} /> : <Code text={text} onChange={setText} />}
     </>
   );
 }

@@ -7,13 +7,14 @@ import { Chart } from "./Chart";
 import { TaskLink } from "./cluster/pages";
 import { useList, usePoll } from "./live";
 import { condition } from "./objects";
-import { age, Badge, Card, Events, Prose, sentence, Table, toneOf, type Tone } from "./parts";
+import { age, Badge, Card, Cut, Events, Prose, sentence, Table, toneOf } from "./parts";
 import { byId, listPath, may, objectHref, ROLLED_OUT } from "./resources";
 import { href, namespace } from "./router";
-import { hasQuorum, isOffline } from "./session";
+import { isOffline, isStale } from "./session";
 import { quantity } from "./usage";
 
 const ROWS_MAX = 10;
+const WARNINGS = "type=Warning";
 const GIB = 2 ** 30;
 const EXPIRY_WARNING_MS = 30 * 86400 * 1000;
 /** What to do about a condition of the ClusterConfig that is false, by its reason. */
@@ -33,6 +34,7 @@ const TASK_LINKS: Record<string, { to: string; text: string; query?: Record<stri
   RolledBack: { to: "upgrade", text: "Show the change" },
   Paused: { to: "upgrade", text: "Resume it" },
 };
+const MACHINES = "machines.kontiki.dev";
 /** These reasons describe a choice or a passing state. */
 const HARMLESS = ["TooFewMasters", "NoSnapshotYet", "Disabled", "Progressing", "Installing"];
 
@@ -42,14 +44,27 @@ interface Members {
   problems: string[];
 }
 
-function Health({ config, problems, isCurrent }: { config: KubeObject; problems: string[]; isCurrent: boolean }) {
+/** The cards of pods and Events follow the selected namespace. */
+const inNamespace = (title: string) => (namespace() ? `${title} in ${namespace()}` : title);
+
+interface HealthProps {
+  config: KubeObject;
+  machines: KubeObject[];
+  problems: string[];
+  isCurrent: boolean;
+}
+
+function Health({ config, machines, problems, isCurrent }: HealthProps) {
   const open: Condition[] = (config.status?.conditions ?? []).filter((c: Condition) => isCurrent && c.status !== "True");
+  const leaving = machines.filter((m) => isCurrent && m.metadata.deletionTimestamp);
   const isHealthy = isCurrent && !problems.length && condition(config, "Healthy")?.status === "True";
   const isUnknown = isCurrent && !problems.length && condition(config, "Healthy")?.status === "Unknown";
-  const tone: Tone = !isHealthy && !isUnknown ? "bad" : open.some((c) => !HARMLESS.includes(c.reason!)) ? "warn" : "good";
+  const needsAttention = leaving.length > 0 || open.some((c) => !HARMLESS.includes(c.reason!));
+  const tone = !isHealthy && !isUnknown ? "bad" : needsAttention ? "warn" : "good";
+  const titles = { bad: "The cluster is not healthy", warn: "The cluster needs attention", good: "The cluster is healthy" };
   return (
     <section class={`health ${tone}`} aria-live="polite">
-      <h1>{tone === "bad" ? "The cluster is not healthy" : tone === "warn" ? "The cluster needs attention" : "The cluster is healthy"}</h1>
+      <h1>{isCurrent ? titles[tone] : "This master does not know the state of the cluster"}</h1>
       <ul>
         {isHealthy && (
           <li>
@@ -71,6 +86,12 @@ function Health({ config, problems, isCurrent }: { config: KubeObject; problems:
               {c.reason! in TASK_LINKS && <TaskLink {...TASK_LINKS[c.reason!]} />}
             </li>
           ))}
+        {leaving.map((m) => (
+          <li>
+            <a href={objectHref(MACHINES, m.metadata)}>{m.metadata.name}</a> is being removed.{" "}
+            <Prose text={sentence(condition(m, "UpToDate")?.message)} />
+          </li>
+        ))}
       </ul>
     </section>
   );
@@ -95,7 +116,7 @@ function Rollout({ config, machines }: { config: KubeObject; machines: KubeObjec
   );
 }
 
-function Masters({ members }: Members) {
+function Masters({ members, hasQuorum = true }: Members) {
   const elections = useList(listPath("events", "default"), { fieldSelector: "reason=LeaderElected" }).items;
   const last = elections
     .map((event) => event.lastTimestamp)
@@ -105,9 +126,14 @@ function Masters({ members }: Members) {
     .sort((a, b) => a.name.localeCompare(b.name))
     .map((m) => [
       m.name,
-      m.leader ? <strong>leader</strong> : m.role,
+      m.leader && hasQuorum ? <strong>leader</strong> : m.role,
       m.lagEntries ?? "–",
-      <Badge tone={m.healthy ? "good" : "bad"}>{m.healthy ? "healthy" : "unhealthy"}</Badge>,
+      // Without a quorum, this master cannot tell whether the others are down, or it is cut off.
+      hasQuorum ? (
+        <Badge tone={m.healthy ? "good" : "bad"}>{m.healthy ? "healthy" : "unhealthy"}</Badge>
+      ) : (
+        <Badge tone="warn">{m.healthy ? "no quorum" : "not reached"}</Badge>
+      ),
     ]);
   return (
     <Card title="Control plane">
@@ -125,16 +151,20 @@ function Machines({ machines, isCurrent }: { machines: KubeObject[]; isCurrent: 
     .map((m) => {
       const disk = Math.max(0, ...(m.status?.observed?.disks ?? []).map((d: { usedPercent: number }) => d.usedPercent));
       return [
-        <a href={objectHref("machines.kontiki.dev", m.metadata)}>{m.metadata.name}</a>,
+        <a href={objectHref(MACHINES, m.metadata)}>{m.metadata.name}</a>,
         m.status?.observed?.version,
         `${disk} %`,
-        isCurrent ? <Badge tone={isReady(m) ? "good" : "bad"}>{condition(m, "Ready")?.reason}</Badge> : <Badge tone="warn">Unknown</Badge>,
+        isCurrent && !m.metadata.deletionTimestamp ? (
+          <Badge tone={isReady(m) ? "good" : "bad"}>{condition(m, "Ready")?.reason}</Badge>
+        ) : (
+          <Badge tone="warn">{isCurrent ? "Removing" : "Unknown"}</Badge>
+        ),
       ];
     });
   return (
     <Card title="Machines" action={<TaskLink to="add-machine" text="Add a machine" />}>
       <Table titles={["Name", "Version", "Disk", "State"]} rows={rows} />
-      {machines.length > ROWS_MAX && <a href={href({ path: ["machines.kontiki.dev"] })}>All {machines.length} machines</a>}
+      <Cut shown={rows.length} total={machines.length} all={href({ path: [MACHINES] })} />
     </Card>
   );
 }
@@ -202,8 +232,13 @@ function TroubledPods() {
       age(metadata.creationTimestamp),
     ]);
   return (
-    <Card wide title={isLoaded ? `${items.length - troubled.length} of ${items.length} pods are ready` : "Pods"}>
+    <Card
+      wide
+      title={inNamespace(isLoaded ? `${items.length - troubled.length} of ${items.length} pods are ready` : "Pods")}
+      action={<a href={href({ path: ["pods"], query: { sort: "Ready" } })}>All pods</a>}
+    >
       <Table titles={["Pod", "Namespace", "State", "Age"]} rows={rows} empty="" />
+      <Cut shown={rows.length} total={troubled.length} />
     </Card>
   );
 }
@@ -223,25 +258,26 @@ function TroubledWorkloads() {
       ]);
   });
   return rows.length ? (
-    <Card wide title={rows.length === 1 ? "1 workload is not ready" : `${rows.length} workloads are not ready`}>
+    <Card wide title={inNamespace(rows.length === 1 ? "1 workload is not ready" : `${rows.length} workloads are not ready`)}>
       <Table titles={["Workload", "Namespace", "Kind", "Ready"]} rows={rows.slice(0, ROWS_MAX)} />
+      <Cut shown={ROWS_MAX} total={rows.length} />
     </Card>
   ) : null;
 }
 
 export function Overview() {
   const [config] = useList(listPath("clusterconfigs.kontiki.dev")).items;
-  const machines = useList(listPath("machines.kontiki.dev")).items;
+  const machines = useList(listPath(MACHINES)).items;
   const members = usePoll<Members>(may("administer", "clusterconfigs.kontiki.dev") ? "/kontiki/v1/members" : null, 2000);
-  const warnings = useList(listPath("events", namespace()), { fieldSelector: "type=Warning" }).items;
+  const warnings = useList(listPath("events", namespace()), { fieldSelector: WARNINGS }).items;
   // Without a leader, the status of each object stays as it was.
-  const isCurrent = !isOffline.value && hasQuorum.value && members.data?.hasQuorum !== false;
+  const isCurrent = !isStale.value && members.data?.hasQuorum !== false;
   const problems = members.error ? [`the masters cannot be listed: ${members.error.message}`] : (members.data?.problems ?? []);
   const isAllowed = may("list", "pods") || may("list", "clusterconfigs.kontiki.dev");
   return (
     <>
       {config?.status && !isOffline.value ? (
-        <Health config={config} problems={problems} isCurrent={isCurrent} />
+        <Health config={config} machines={machines} problems={problems} isCurrent={isCurrent} />
       ) : (
         <h1>{namespace() ? `Namespace ${namespace()}` : "Overview"}</h1>
       )}
@@ -264,8 +300,8 @@ export function Overview() {
         {isCurrent && config?.status && <Backups config={config} />}
         {isCurrent && may("list", "pods") && <TroubledPods />}
         {may("list", "events") && (
-          <Card wide title="Recent warnings">
-            <Events events={warnings} count={ROWS_MAX} withObject />
+          <Card wide title={inNamespace("Recent warnings")}>
+            <Events events={warnings} count={ROWS_MAX} all={href({ path: ["events"], query: { fields: WARNINGS } })} withObject />
           </Card>
         )}
       </div>

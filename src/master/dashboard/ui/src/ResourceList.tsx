@@ -5,13 +5,14 @@ import type { ComponentChildren } from "preact";
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Actions, hasActions } from "./Actions";
 import type { KubeObject } from "./api";
-import { Cell, cellTime } from "./cells";
+import { Cell, cellTime, sizeIn } from "./cells";
 import { useList } from "./live";
 import { qualifiedName } from "./objects";
-import { Filter, Problem } from "./parts";
+import { Badge, Filter, Problem } from "./parts";
 import { apiPath, may, objectHref, type Resource } from "./resources";
 import { href, route, namespace, navigate } from "./router";
 import { isSelector } from "./selectors";
+import { isStale } from "./session";
 import { amountText, boundsText, MEASURES, Meter, podAmount, podBounds, quantity, useUsage } from "./usage";
 
 /** The height of a row in style.css. */
@@ -21,6 +22,9 @@ const LETTER_CH = 0.9;
 const SPARE_ROWS = 10;
 /** Up to this length a list also reads whole objects, to show their usage against their limits. */
 const BOUNDED_ROWS_MAX = 1000;
+const NARROW = "(max-width: 800px)";
+/** On a narrow screen these columns come first, with these shares of its width in percent. */
+const NARROW_COLUMNS: Record<string, Record<string, number>> = { pods: { Name: 38, Status: 46 }, events: { Reason: 28, Message: 66 } };
 const collator = new Intl.Collator(undefined, { numeric: true });
 
 interface Field {
@@ -71,6 +75,8 @@ export function ResourceList({ resource }: { resource: Resource }) {
   const labelSelector = [labels, isSelector(q) && q].filter(Boolean).join(",");
   const { items, columns, isLoaded, error } = useList(apiPath(resource, namespace()), { labelSelector, fieldSelector }, true);
   const usageFields = useUsageFields(resource, { labelSelector, fieldSelector }, items.length);
+  const isNarrow = matchMedia(NARROW).matches;
+  const leading = (isNarrow && NARROW_COLUMNS[resource.id]) || {};
   const fields = useMemo(() => {
     const isShown = ({ name, priority }: { name: string; priority: number }) => !priority || (resource.id === "pods" && name === "Node");
     const all = columns.flatMap(({ name, type }, index): Field[] => {
@@ -85,12 +91,12 @@ export function ResourceList({ resource }: { resource: Resource }) {
       all.push({ name: "Name", text: (row) => row.metadata.name });
     if (all.length) all.splice(all.findIndex((f) => f.name === "Age") + 1, 0, ...usageFields);
     if (resource.namespaced && !namespace())
-      all.splice(matchMedia("(max-width: 800px)").matches ? all.length : 1, 0, {
+      all.splice(isNarrow ? all.length : 1, 0, {
         name: "Namespace",
         text: (row) => row.metadata.namespace!,
       });
-    return all;
-  }, [columns, usageFields]);
+    return all.sort((a, b) => Number(b.name in leading) - Number(a.name in leading));
+  }, [columns, usageFields, isNarrow]);
   const rows = useMemo(() => {
     const words = isSelector(q) ? [] : q.toLowerCase().split(" ").filter(Boolean);
     const matches = (row: KubeObject) => words.every((word) => fields.some((f) => !f.rank && f.text(row).toLowerCase().includes(word)));
@@ -100,7 +106,9 @@ export function ResourceList({ resource }: { resource: Resource }) {
     if (!by && resource.kind === "Event")
       return found.sort((a, b) => Number(b.metadata.resourceVersion) - Number(a.metadata.resourceVersion));
     if (!by) return found;
-    return found.sort((a, b) => sign * (by.rank ? by.rank(a) - by.rank(b) : collator.compare(by.text(a), by.text(b))));
+    const size = sizeIn(by.name, found.map(by.text));
+    const rank = by.rank ?? (size && ((row: KubeObject) => size(by.text(row))));
+    return found.sort((a, b) => sign * (rank ? rank(a) - rank(b) : collator.compare(by.text(a), by.text(b))));
   }, [items, fields, q, sort]);
   // Widths that followed the rows in view would jump while scrolling.
   const widths = useMemo(
@@ -110,10 +118,10 @@ export function ResourceList({ resource }: { resource: Resource }) {
           f.width ??
           Math.min(
             f.name === "Message" ? 120 : Math.min(f.name === "Object" ? 28 : 40, innerWidth / 18),
-            LETTER_CH * items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length - 1) + 4,
+            LETTER_CH * items.reduce((most, row) => Math.max(most, f.text(row).length), f.name.length - 1) + (isStale.value ? 8 : 4),
           ),
       ),
-    [items, fields],
+    [items, fields, isStale.value],
   );
 
   const scroller = useRef<HTMLDivElement>(null);
@@ -122,15 +130,32 @@ export function ResourceList({ resource }: { resource: Resource }) {
   const first = Math.max(0, Math.min(top, rows.length) - SPARE_ROWS);
   const shown = rows.slice(first, top + Math.ceil(screen.height / ROW_PX) + SPARE_ROWS);
   const spacer = (count: number) => count > 0 && <tr aria-hidden="true" style={{ height: `${count * ROW_PX}px` }} />;
+  const link = (row: KubeObject, text: string) => [
+    row.metadata.deletionTimestamp && !row.cells.includes("Terminating") && [<Badge tone="warn">Deleting</Badge>, " "],
+    <a href={objectHref(resource.id, row.metadata)}>{text}</a>,
+  ];
   const cell = (row: KubeObject, { name, text, show = text }: Field) =>
-    name === (resource.kind === "Event" ? "Reason" : "Name") ? <a href={objectHref(resource.id, row.metadata)}>{text(row)}</a> : show(row);
+    name === (resource.kind === "Event" ? "Reason" : "Name") ? (
+      link(row, text(row))
+    ) : name === "Message" ? (
+      <div>{text(row)}</div>
+    ) : (
+      show(row)
+    );
 
-  // An action never reaches a row that the filter hides.
+  // A row that the filter hides keeps its tick, and no action reaches it.
   const [checked, setChecked] = useState(new Set<string>());
-  const selected = checked.size ? rows.filter((row) => checked.has(row.metadata.uid)) : [];
+  useEffect(() => setChecked(new Set()), [namespace(), labels, fieldSelector]);
+  const checkedOf = (all: KubeObject[]) => (checked.size ? all.filter((row) => checked.has(row.metadata.uid)) : []);
+  const selected = checkedOf(rows);
+  const hiddenCount = (isSelector(q) ? checked.size : checkedOf(items).length) - selected.length;
   const isSelectable = resource.kind !== "Event" && hasActions(resource);
-  const select = (all: KubeObject[]) => setChecked(new Set(all.map((row) => row.metadata.uid)));
-  const toggle = (row: KubeObject) => select(selected.includes(row) ? selected.filter((other) => other !== row) : [...selected, row]);
+  const check = (changed: KubeObject[], isChecked: boolean) => {
+    const next = new Set(checked);
+    for (const { metadata } of changed) next[isChecked ? "add" : "delete"](metadata.uid);
+    setChecked(next);
+  };
+  const scope = resource.namespaced && namespace() ? ` in the namespace ${namespace()}` : "";
   const offersJoin = ["nodes", "machines.kontiki.dev"].includes(resource.id) && may("administer", "clusterconfigs.kontiki.dev");
   return (
     <>
@@ -139,8 +164,9 @@ export function ResourceList({ resource }: { resource: Resource }) {
         <span class="quiet" role="status">
           {isLoaded && !error && (rows.length === items.length ? rows.length : `${rows.length} of ${items.length}`)}
           {selected.length > 0 && ` · ${selected.length} selected`}
+          {hiddenCount > 0 && ` · the filter hides ${hiddenCount} more, which actions leave out`}
         </span>
-        <Actions resource={resource} objects={selected} onDone={() => select([])} />
+        <Actions resource={resource} objects={selected} onDone={() => check(selected, false)} />
         {offersJoin && (
           <a class="button" href={href({ path: ["add-machine"] })}>
             Add a machine
@@ -174,14 +200,14 @@ export function ResourceList({ resource }: { resource: Resource }) {
                     aria-label="Select all"
                     checked={selected.length > 0 && selected.length === rows.length}
                     indeterminate={selected.length > 0 && selected.length < rows.length}
-                    onChange={() => select(selected.length ? [] : rows)}
+                    onChange={() => check(rows, !selected.length)}
                   />
                 </td>
               )}
               {fields.map(({ name }, index) => (
                 <th
                   scope="col"
-                  style={{ width: `${widths[index]}ch` }}
+                  style={{ width: name in leading ? `${leading[name]}vw` : `${widths[index]}ch` }}
                   aria-sort={sort === name ? "ascending" : sort === `-${name}` ? "descending" : undefined}
                 >
                   <button onClick={() => navigate({ query: { sort: sort === name ? `-${name}` : name } }, true)}>{name}</button>
@@ -199,7 +225,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
                       type="checkbox"
                       aria-label={`Select ${row.metadata.name}`}
                       checked={checked.has(row.metadata.uid)}
-                      onChange={() => toggle(row)}
+                      onChange={(event) => check([row], event.currentTarget.checked)}
                     />
                   </td>
                 )}
@@ -212,7 +238,7 @@ export function ResourceList({ resource }: { resource: Resource }) {
           </tbody>
         </table>
       </div>
-      {isLoaded && !error && !rows.length && <p class="quiet">There are none.</p>}
+      {isLoaded && !error && !rows.length && <p class="quiet">{q ? `None${scope} matches the filter.` : `There are none${scope}.`}</p>}
     </>
   );
 }

@@ -1,10 +1,10 @@
-// Finds pages, kinds, and objects in the selected namespace. `svc web` searches one kind, which can be any.
+// Finds pages, kinds, and objects, first those in the selected namespace. `svc web` searches one kind, which can be any.
 
 import { useEffect, useRef, useState } from "preact/hooks";
 import { call, type KubeObject } from "./api";
 import { offeredTasks } from "./cluster/pages";
-import { Dialog, Problem } from "./parts";
-import { byId, listPath, may, objectHref, resources } from "./resources";
+import { Cut, Dialog, Problem } from "./parts";
+import { byId, listPath, loadResources, may, objectHref, resources } from "./resources";
 import { href, namespace } from "./router";
 
 /** The kinds that are searched without being named. */
@@ -34,6 +34,7 @@ interface Entry {
   href: string;
   /** The names of its kind. */
   aliases: string[];
+  isElsewhere?: boolean;
 }
 
 export function Search({ onClose }: { onClose: () => void }) {
@@ -46,6 +47,14 @@ export function Search({ onClose }: { onClose: () => void }) {
   const named = listable.filter((r) => words.some((word) => r.aliases.includes(word)));
   const searched = [...new Set([...SEARCHED.filter((id) => may("list", id)), ...named.map((r) => r.id)])];
   const requested = useRef(new Set<string>()).current;
+  const isConfined = (id: string) => !may("list", id, "", "everywhere");
+  // A kind may have been installed since the page was loaded.
+  const [isDiscovering, setDiscovering] = useState(true);
+  useEffect(() => {
+    loadResources(namespace())
+      .catch((error) => setProblem(`New kinds are not searched: ${error.message}`))
+      .then(() => setDiscovering(false));
+  }, []);
   useEffect(() => {
     for (const id of searched.filter((id) => !requested.has(id))) {
       requested.add(id);
@@ -55,15 +64,17 @@ export function Search({ onClose }: { onClose: () => void }) {
         detail: metadata.namespace ? `${kind} in ${metadata.namespace}` : kind,
         href: objectHref(id, metadata),
         aliases,
+        isElsewhere: !!(namespace() && metadata.namespace) && metadata.namespace !== namespace(),
       });
       const add = ({ items }: { items: KubeObject[] | null }) => setObjects((all) => ({ ...all, [id]: (items ?? []).map(entry) }));
-      call(listPath(id, namespace())!, { headers: { Accept: METADATA } }).then(add, (error) =>
-        setProblem(`${id} are not searched: ${error.message}`),
-      );
+      call(listPath(id, isConfined(id) ? namespace() : "")!, { headers: { Accept: METADATA } }).then(add, (error) => {
+        setProblem(`${id} are not searched: ${error.message}`);
+        add({ items: [] });
+      });
     }
   }, [String(searched)]);
-  const kinds = listable.map((r) => ({ name: r.kind, detail: r.id, href: href({ path: [r.id] }), aliases: r.aliases }));
-  const tasks = offeredTasks().map(([id, { title, summary }]) => ({
+  const kinds: Entry[] = listable.map((r) => ({ name: r.kind, detail: r.id, href: href({ path: [r.id] }), aliases: r.aliases }));
+  const tasks: Entry[] = offeredTasks().map(([id, { title, summary }]) => ({
     name: title,
     detail: summary,
     href: href({ path: [id] }),
@@ -72,10 +83,11 @@ export function Search({ onClose }: { onClose: () => void }) {
   const matches = ({ name, detail, aliases }: Entry) =>
     words.every((word) => aliases.includes(word) || `${name} ${detail}`.toLowerCase().includes(word));
   const score = ({ name, aliases }: Entry) => words.filter((word) => aliases.includes(word) || name.toLowerCase() === word).length;
-  const found = [...tasks, ...kinds, ...searched.flatMap((id) => objects[id] ?? [])]
+  const all = [...tasks, ...kinds, ...searched.flatMap((id) => objects[id] ?? [])]
     .filter(matches)
-    .sort((a, b) => score(b) - score(a))
-    .slice(0, RESULTS_MAX);
+    .sort((a, b) => score(b) - score(a) || Number(!!a.isElsewhere) - Number(!!b.isElsewhere));
+  const found = all.slice(0, RESULTS_MAX);
+  const isSearching = isDiscovering || searched.some((id) => !objects[id]);
   const open = (entry: Entry) => {
     location.hash = entry.href;
     onClose();
@@ -110,7 +122,15 @@ export function Search({ onClose }: { onClose: () => void }) {
           </li>
         ))}
       </ul>
-      {!found.length && <p class="quiet">Nothing found. To search a less common kind, put it before the name, as in “hpa web”.</p>}
+      <div role="status" class="quiet">
+        <Cut shown={found.length} total={all.length} />
+        <p>
+          {isSearching
+            ? "Searching…"
+            : !found.length && "Nothing found. To search a less common kind, put it before the name, as in “hpa web”."}
+        </p>
+        {searched.some(isConfined) && <p>Only the namespace {namespace()} is searched, as you may not list objects in all.</p>}
+      </div>
       <Problem text={problem} />
     </Dialog>
   );

@@ -1,20 +1,24 @@
-// The frame of all pages: header, navigation, keyboard, and the notice of a lost master.
+// The frame of all pages: header, navigation and keyboard.
 
 import { useEffect, useState } from "preact/hooks";
+import { sleep } from "./api";
 import { offeredTasks, TASKS } from "./cluster/pages";
-import { continueAt } from "./failover";
+import { confirmLossOfWork } from "./drafts";
 import { useList } from "./live";
+import { Notices } from "./Notices";
 import { ObjectPage } from "./object/ObjectPage";
 import { Overview } from "./Overview";
-import { lazy, Problem } from "./parts";
+import { focusPage, lazy, Problem, sentence } from "./parts";
 import { ResourceList } from "./ResourceList";
 import { byId, listPath, loadResources, may, resources } from "./resources";
-import { href, route, namespace, navigate } from "./router";
+import { href, route, namespace, navigate, pagePath } from "./router";
 import { Search } from "./Search";
-import { connectionEpoch, hasQuorum, isOffline, logOut, session } from "./session";
+import { connectionEpoch, logOut, session } from "./session";
 
 const Changes = lazy(() => import("./Changes"));
 const Create = lazy(() => import("./Create"));
+
+const RETRY_MS = 2000;
 
 const SECTIONS: Record<string, Record<string, string>> = {
   Workloads: {
@@ -49,6 +53,12 @@ const SECTIONS: Record<string, Record<string, string>> = {
   },
 };
 
+/** The API does not tell such a user which namespaces are theirs. */
+const needsNamespace = () => resources.value.length > 0 && !namespace() && !may("list", "namespaces") && !may("list", "pods");
+const namespaceKey = () => `namespace:${session.value?.user}`;
+/** The namespace in which the user has last worked, or that of a service account. */
+const likelyNamespace = () => localStorage.getItem(namespaceKey()) ?? session.value?.user.match(/^system:serviceaccount:([^:]+):/)?.[1];
+
 function Navigation() {
   const link = (id: string, title: string) => (
     <a href={href({ path: id ? [id] : [] })} aria-current={(route.value.path[0] ?? "") === id ? "page" : undefined}>
@@ -65,6 +75,7 @@ function Navigation() {
     <nav aria-label="Pages">
       {link("", "Overview")}
       {Object.entries(SECTIONS).map(section)}
+      {needsNamespace() && <small>Enter your namespace above to see its pages.</small>}
     </nav>
   );
 }
@@ -120,7 +131,7 @@ function Page() {
   if (id === "changes") {
     return (
       <>
-        <h1>Changes</h1>
+        <h1>Changes{namespace() && ` in ${namespace()}`}</h1>
         <Changes namespace={namespace()} />
       </>
     );
@@ -137,26 +148,7 @@ function Page() {
   if (!resource) return <h1>The cluster has no resource {id}</h1>;
   if (!rest.length) return <ResourceList key={id} resource={resource} />;
   if (rest.length !== (resource.namespaced ? 2 : 1)) return <h1>This is not the address of a {resource.kind}</h1>;
-  return <ObjectPage key={route.value.path.join("/")} resource={resource} namespace={rest.at(-2) ?? ""} name={rest.at(-1)!} />;
-}
-
-function OfflineNotice() {
-  return (
-    <div class="offline" role="alert">
-      The master does not answer, so this page may be out of date. It goes on by itself when a master has this address. Or continue at
-      {session.value!.masters.map((address) => (
-        <button onClick={() => continueAt(address)}>{address}</button>
-      ))}
-    </div>
-  );
-}
-
-function QuorumNotice() {
-  return (
-    <div class="offline" role="alert">
-      This master has no quorum. Objects are shown as it last knew them, and nothing can be changed.
-    </div>
-  );
+  return <ObjectPage key={pagePath.value} resource={resource} namespace={rest.at(-2) ?? ""} name={rest.at(-1)!} />;
 }
 
 function toggleTheme() {
@@ -169,17 +161,34 @@ export function Shell() {
   const [isSearching, setSearching] = useState(false);
   const [state, setState] = useState<{ namespace?: string; error?: string }>({});
   const selected = namespace();
-  useEffect(() => {
-    loadResources(selected).then(
-      () => setState({ namespace: selected }),
-      (error) => setState({ error: error.message }),
-    );
-  }, [selected, connectionEpoch.value, route.value.path[0] === "kinds"]);
-  // A link from a user who sees all namespaces selects none.
   const { path } = route.value;
+  const [id = ""] = path;
+  // These pages may be about a kind that was installed a moment ago.
+  const discovering = id === "kinds" || (id.includes(".") && !byId(id)) ? id : "";
   useEffect(() => {
-    if (state.namespace === "" && path.length === 3 && !may("list", path[0])) navigate({ query: { ns: path[1] } }, true);
+    let isCurrent = true;
+    const load = (): Promise<unknown> =>
+      loadResources(selected).then(
+        () => isCurrent && setState({ namespace: selected }),
+        async (error) => {
+          if (isCurrent) setState((before) => ({ ...before, error: `${sentence(error.message)} The page tries again.` }));
+          await sleep(RETRY_MS);
+          return isCurrent && load();
+        },
+      );
+    load();
+    return () => (isCurrent = false);
+  }, [selected, connectionEpoch.value, discovering]);
+  useEffect(() => {
+    if (state.namespace !== selected) return;
+    if (selected && may("list", "pods")) localStorage.setItem(namespaceKey(), selected);
+    // A link from a user who sees all namespaces selects none.
+    const ns = path.length === 3 ? !may("list", id) && path[1] : needsNamespace() && likelyNamespace();
+    if (!selected && ns) navigate({ query: { ns } }, true);
   }, [state, path]);
+  useEffect(() => {
+    if (!document.activeElement?.matches("header :is(input, select), dialog *")) focusPage();
+  }, [pagePath.value]);
   useEffect(() => {
     const onKey = (event: KeyboardEvent) => {
       const isSlash = event.key === "/" && !(event.target as Element).closest("input, select, textarea, [contenteditable]");
@@ -196,7 +205,7 @@ export function Shell() {
   return (
     <div class="shell">
       <header>
-        <button class="skip" onClick={() => document.querySelector("main")!.focus()}>
+        <button class="skip" onClick={focusPage}>
           Skip to the content
         </button>
         <a class="brand" href={href({ path: [] })}>
@@ -213,12 +222,11 @@ export function Shell() {
         )}
         <span class="user">{session.value!.user}</span>
         <button onClick={toggleTheme}>Theme</button>
-        <button onClick={logOut}>Log out</button>
+        <button onClick={() => confirmLossOfWork("Log out?") && logOut()}>Log out</button>
       </header>
       <Navigation />
       <main tabIndex={-1}>
-        {isOffline.value && <OfflineNotice />}
-        {!isOffline.value && !hasQuorum.value && <QuorumNotice />}
+        <Notices />
         <Problem text={state.error} />
         {state.namespace === selected && <Page />}
       </main>

@@ -1,6 +1,7 @@
 // Requests to the API server, with the token of the user.
 
 import { signal } from "@preact/signals";
+import { withoutInternals } from "./texts";
 
 /** An object of the API. Its kind is known only when the page runs, so its fields are not typed. */
 export type KubeObject = { apiVersion?: string; kind?: string; metadata: Metadata; [field: string]: any };
@@ -38,8 +39,11 @@ export class ApiError extends Error {
   }
 }
 
+/** The request has not reached the master, or its answer has not come back. */
+export class ConnectionError extends Error {}
+
 export const token = signal(localStorage.getItem("token"));
-/** Why the login page is shown. */
+/** Why a login has failed or ended. */
 export const loginProblem = signal("");
 
 // All tabs have one login.
@@ -64,9 +68,9 @@ interface Options {
   signal?: AbortSignal;
 }
 
-/** Throws an ApiError unless the response is a success. */
+/** Throws an ApiError or a ConnectionError unless the response is a success. */
 export async function send(path: string, { body, text: plain, headers, ...options }: Options = {}): Promise<Response> {
-  const response = await fetch(path, {
+  const request = new Request(path, {
     ...options,
     body: body === undefined ? plain : JSON.stringify(body),
     // A certificate in the browser would take precedence over the token.
@@ -74,10 +78,13 @@ export async function send(path: string, { body, text: plain, headers, ...option
     cache: "no-store",
     headers: { ...(token.value && { Authorization: `Bearer ${token.value}` }), "Content-Type": "application/json", ...headers },
   });
+  const response = await fetch(request).catch((error) => {
+    throw error instanceof TypeError ? new ConnectionError("The master does not answer.") : error;
+  });
   if (response.ok) return response;
   const text = await response.text();
   const isStatus = response.headers.get("Content-Type")?.includes("json");
-  throw new ApiError(response.status, isStatus ? JSON.parse(text).message : text);
+  throw new ApiError(response.status, withoutInternals((isStatus && JSON.parse(text).message) || text));
 }
 
 export async function call<T = any>(path: string, options?: Options): Promise<T> {

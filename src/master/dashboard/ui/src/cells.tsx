@@ -2,10 +2,22 @@
 
 import type { KubeObject } from "./api";
 import type { Column } from "./live";
-import { Badge, duration, now, toneOf, type Tone } from "./parts";
+import { duration, now, State, toneOf, type Tone } from "./parts";
+import { quantity } from "./usage";
 
 const SECONDS: Record<string, number> = { y: 31536000, d: 86400, h: 3600, m: 60, s: 1 };
 const DURATION = /\b(\d+[ydhms])+\b/;
+const QUANTITY = /^[-+]?(\d+\.?\d*|\.\d+)([eE][-+]?\d+|[numkMGTPE]|[KMGTPE]i)?$/;
+
+const millisecondsOf = (text: string) =>
+  1000 * (text.match(/\d+\D/g) ?? []).reduce((sum, part) => sum + parseInt(part) * SECONDS[part.at(-1)!], 0);
+
+/** For a column of numbers, quantities or durations, the function that gives the size of a text in it. Empty cells are the smallest. */
+export function sizeIn(name: string, texts: string[]): ((text: string) => number) | undefined {
+  const isEmpty = (text: string) => /^(<\w+>|N\/A)?$/.test(text);
+  const [pattern, size] = name === "Duration" ? [DURATION, millisecondsOf] : [QUANTITY, quantity];
+  if (texts.every((text) => isEmpty(text) || pattern.test(text))) return (text) => (isEmpty(text) ? -Number.MAX_VALUE : size(text));
+}
 
 const cellOf = (row: KubeObject, columns: Column[], name: string) => row.cells[columns.findIndex((column) => column.name === name)];
 
@@ -15,8 +27,8 @@ export function cellTime(row: KubeObject, columns: Column[], index: number): num
   if (name === "Age" && row.metadata.creationTimestamp) return Date.parse(row.metadata.creationTimestamp);
   const isAge = type === "date" || /^(Last Seen|First Seen|Last Schedule|Restarts)$/.test(name);
   const isRunning = name === "Duration" && cellOf(row, columns, "Status") === "Running";
-  const parts = (isAge || isRunning) && String(row.cells[index]).match(DURATION)?.[0].match(/\d+\D/g);
-  return parts ? parts.reduce((time, part) => time - 1000 * parseInt(part) * SECONDS[part.at(-1)!], row.receivedAt) : undefined;
+  const elapsed = (isAge || isRunning) && String(row.cells[index]).match(DURATION)?.[0];
+  return elapsed ? row.receivedAt - millisecondsOf(elapsed) : undefined;
 }
 
 /** Whether a row has all the replicas or containers that it should have. */
@@ -41,5 +53,5 @@ export function Cell({ row, columns, index }: { row: KubeObject; columns: Column
   const isUnready = text === "Running" && /warn|bad/.test(readiness(row, columns));
   const wordTone = /^(Status|Ready|Type|State|Healthy)$/.test(name) ? toneOf(text) : "";
   const tone = isUnready ? "warn" : (name === "Ready" && readiness(row, columns)) || wordTone;
-  return tone ? <Badge tone={tone}>{text}</Badge> : <>{text}</>;
+  return tone ? <State tone={tone}>{text}</State> : <>{text}</>;
 }

@@ -1,5 +1,6 @@
 // Hooks that keep data current: lists by a watch, and other answers by polling.
 
+import { signal } from "@preact/signals";
 import { useEffect, useState } from "preact/hooks";
 import { ApiError, call, lines, send, sleep, withQuery, type KubeObject } from "./api";
 import { connectionEpoch, hasQuorum } from "./session";
@@ -29,6 +30,22 @@ const keyOf = ({ metadata }: KubeObject) => `${metadata.namespace ?? ""} ${metad
 const rowsOf = (table: any): KubeObject[] =>
   (table.rows ?? []).map(({ object, cells }: any) => ({ metadata: object.metadata, cells, receivedAt: Date.now() }));
 
+/** The errors of the page's requests that keep failing, by their paths. What they deliver is missing or out of date. */
+export const failingRequests = signal<Record<string, string>>({});
+
+/** Returns the function that takes the result of each try. A single failure is common, as when a master restarts. */
+function trackFailures(path: string, until: AbortSignal) {
+  let count = 0;
+  const track = (error?: Error) => {
+    count = error && !until.aborted ? count + 1 : 0;
+    const { [path]: before, ...others } = failingRequests.peek();
+    if (count > 1) failingRequests.value = { ...others, [path]: error!.message };
+    else if (before) failingRequests.value = others;
+  };
+  until.addEventListener("abort", () => track());
+  return track;
+}
+
 function withoutManagedFields(object: KubeObject) {
   delete object.metadata.managedFields;
   return object;
@@ -41,6 +58,7 @@ async function follow(path: string, isTable: boolean, signal: AbortSignal, publi
   let columns: Column[] = [];
   let version = "";
   let timer = 0;
+  const track = trackFailures(path, signal);
   const draw = () => {
     timer = 0;
     if (!signal.aborted) publish({ items: [...objects.keys()].sort().map((key) => objects.get(key)!), columns, isLoaded: true });
@@ -60,6 +78,7 @@ async function follow(path: string, isTable: boolean, signal: AbortSignal, publi
       }
       draw();
       const watch = await send(withQuery(path, { watch: true, resourceVersion: version, timeoutSeconds: 300 }), options);
+      track();
       for await (const batch of lines(watch)) {
         for (const { type, object } of batch.map((line) => JSON.parse(line))) {
           if (type === "ERROR") throw new ApiError(object.code, object.message);
@@ -73,7 +92,10 @@ async function follow(path: string, isTable: boolean, signal: AbortSignal, publi
       }
     } catch (error) {
       if (error instanceof ApiError) version = "";
-      if (error instanceof ApiError && error.code !== 410 && !signal.aborted) {
+      const isRefused = error instanceof ApiError && error.code < 500 && ![410, 429].includes(error.code);
+      // Other errors leave the objects on the page, and with them its editors, dialogs and shells.
+      track(isRefused ? undefined : (error as Error));
+      if (isRefused && !signal.aborted) {
         publish({ ...EMPTY, isLoaded: true, error: error.message });
         await sleep(5 * RETRY_MS);
       }
@@ -104,14 +126,18 @@ export function usePoll<T>(path: string | null, intervalMs: number): { data?: T;
   useEffect(() => {
     const abort = new AbortController();
     const { signal } = abort;
+    const track = trackFailures(path ?? "", signal);
     (async () => {
       for (let isFirst = true; path && !signal.aborted; isFirst = false) {
         try {
           if (isFirst || !document.hidden) setState({ path, data: await call<T>(path, { signal }) });
+          track();
+          await sleep(intervalMs);
         } catch (error) {
           if (error instanceof ApiError) setState({ path, error });
+          track(error instanceof ApiError ? undefined : (error as Error));
+          await sleep(error instanceof ApiError ? Math.min(intervalMs, 10 * RETRY_MS) : RETRY_MS);
         }
-        await sleep(intervalMs);
       }
     })();
     return () => abort.abort();

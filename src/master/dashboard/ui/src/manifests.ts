@@ -53,7 +53,8 @@ export async function update(path: string, base: KubeObject, edited: KubeObject,
   for (let tries = 1; ; tries++) {
     const live: KubeObject = await call(path);
     const { uid, resourceVersion } = live.metadata;
-    if (uid !== base.metadata.uid) throw new Error("The object was deleted and created again. Copy your change, and reload the page.");
+    if (uid !== base.metadata.uid)
+      throw new Error("The object was deleted and created again. Copy your change, discard it, and make it again.");
     const change = mergePatch(base, edited, live);
     const body = { ...change, metadata: { ...change.metadata, uid, resourceVersion } };
     try {

@@ -18,6 +18,6 @@ export function mergePatch(base: any, edited: any, live: any, path = ""): any {
     );
   }
   if (!isEqual(live, base) && !isEqual(live, edited))
-    throw new Error(`${path} has changed since you opened the editor. Copy your change, and reload the page.`);
+    throw new Error(`${path} has changed since you began to edit. Copy your change, discard it, and make it again.`);
   return edited ?? null;
 }

@@ -2,10 +2,11 @@
 
 import { signal } from "@preact/signals";
 import type { ComponentChildren, FunctionComponent } from "preact";
-import { useEffect, useId, useRef, useState } from "preact/hooks";
+import { useEffect, useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import type { KubeObject } from "./api";
 import { byKind, objectHref } from "./resources";
 import { navigate } from "./router";
+import { isStale } from "./session";
 
 export type Tone = "good" | "warn" | "bad" | "";
 
@@ -31,11 +32,25 @@ export const counted = (count: number, one: string, many = `${one}s`) => `${coun
 export function toneOf(word: string): Tone {
   if (/Err|BackOff|Fail|Invalid|OOM|Evicted|NotReady|Unreachable|Unknown|Lost|Warning|False/.test(word)) return "bad";
   if (/^(Running|Ready|Active|Bound|Complete|Completed|Succeeded|Available|True|UpToDate)$/.test(word)) return "good";
-  return /Pending|Creating|Init|Terminating|Disabled|Suspended|Staging|Changing|Draining|Progressing/.test(word) ? "warn" : "";
+  return /Pending|Creating|Init|Terminating|Removing|Disabled|Suspended|Staging|Changing|Draining|Progressing/.test(word) ? "warn" : "";
 }
 
 export function Badge({ tone, children }: { tone: Tone; children: ComponentChildren }) {
   return <span class={`badge ${tone}`}>{children}</span>;
+}
+
+/** The state of an object. While the page is out of date, a good one may no longer hold. */
+export function State({ tone, children }: { tone: Tone; children: ComponentChildren }) {
+  return isStale.value && tone === "good" ? <Badge tone="">was {children}</Badge> : <Badge tone={tone}>{children}</Badge>;
+}
+
+/** Says that a list is cut, if it is. `all` is the address of the whole list. */
+export function Cut({ shown, total, all }: { shown: number; total: number; all?: string }) {
+  return shown < total ? (
+    <p class="quiet">
+      {shown} of {total} are shown. {all && <a href={all}>Show all {total}</a>}
+    </p>
+  ) : null;
 }
 
 interface CardProps {
@@ -56,9 +71,12 @@ export function Card({ title, wide, action, children }: CardProps) {
   );
 }
 
-/** Names with their values; those without a value are left out. */
-export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
-  return <dl>{Object.entries(facts).map(([name, value]) => !!value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>;
+type Fact = [name: string, value: ComponentChildren];
+
+/** Names with their values; those without a value are left out. In a list, a name can occur twice. */
+export function Facts({ facts }: { facts: Record<string, ComponentChildren> | Fact[] }) {
+  const all = Array.isArray(facts) ? facts : Object.entries(facts);
+  return <dl>{all.map(([name, value]) => !!value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>;
 }
 
 export function Problem({ text }: { text?: string }) {
@@ -98,8 +116,8 @@ export function Table({ titles, rows, keys, empty = "None." }: TableProps) {
         <tbody>
           {rows.map((cells, index) => (
             <tr key={keys?.[index]}>
-              {cells.map((cell) => (
-                <td>{cell}</td>
+              {cells.map((cell, column) => (
+                <td data-title={titles[column]}>{cell}</td>
               ))}
             </tr>
           ))}
@@ -118,7 +136,7 @@ export function ObjectLink({ to }: { to: { apiVersion?: string; kind: string; na
 const lastSeen = (event: KubeObject): string => event.series?.lastObservedTime ?? event.lastTimestamp ?? event.eventTime ?? "";
 
 /** The newest Events. */
-export function Events({ events, count, withObject }: { events: KubeObject[]; count: number; withObject?: boolean }) {
+export function Events({ events, count, all, withObject }: { events: KubeObject[]; count: number; all: string; withObject?: boolean }) {
   const newest = [...events].sort((a, b) => lastSeen(b).localeCompare(lastSeen(a))).slice(0, count);
   const rows = newest.map((event) => [
     age(lastSeen(event)),
@@ -126,13 +144,25 @@ export function Events({ events, count, withObject }: { events: KubeObject[]; co
     ...(withObject ? [<ObjectLink to={event.involvedObject} />] : []),
     <span class="message">{event.message}</span>,
   ]);
-  return <Table titles={["Age", "Reason", ...(withObject ? ["Object"] : []), "Message"]} rows={rows} />;
+  return (
+    <>
+      <Table titles={["Age", "Reason", ...(withObject ? ["Object"] : []), "Message"]} rows={rows} />
+      <Cut shown={rows.length} total={events.length} all={all} />
+    </>
+  );
 }
+
+export const focusPage = () => document.querySelector("main")?.focus({ preventScroll: true });
 
 export function Dialog({ title, onClose, children }: { title: string; onClose: () => void; children: ComponentChildren }) {
   const element = useRef<HTMLDialogElement>(null);
   const id = useId();
-  useEffect(() => element.current!.showModal(), []);
+  useLayoutEffect(() => {
+    const opener = document.activeElement as HTMLElement;
+    element.current!.showModal();
+    // The page is inert until the dialog has left it.
+    return () => queueMicrotask(() => (opener.isConnected && opener !== document.body ? opener.focus() : focusPage()));
+  }, []);
   return (
     <dialog ref={element} onClose={onClose} aria-labelledby={id}>
       <h2 id={id}>{title}</h2>

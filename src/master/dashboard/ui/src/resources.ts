@@ -85,7 +85,7 @@ export function byKind(apiVersion: string, kind: string) {
 }
 
 /** Whether a rule allows a verb. It only hides what would fail: the API server decides. */
-export function may(verb: string, id: string, subresource = ""): boolean {
+export function may(verb: string, id: string, subresource = "", where: "selected" | "everywhere" = "selected"): boolean {
   const resource = byId(id);
   const has = (list: string[] | undefined, wanted: string) => list?.includes(wanted) || list?.includes("*");
   const allows = (rule: Rule) =>
@@ -93,7 +93,7 @@ export function may(verb: string, id: string, subresource = ""): boolean {
     has(rule.apiGroups, resource!.group) &&
     has(rule.resources, subresource ? `${resource!.plural}/${subresource}` : resource!.plural) &&
     !(verb === "list" && rule.resourceNames?.length);
-  return !!resource && rules.value[resource.namespaced ? "selected" : "everywhere"].some(allows);
+  return !!resource && rules.value[resource.namespaced ? where : "everywhere"].some(allows);
 }
 
 /** The path of a collection, or of an object in it. */
@@ -123,7 +123,7 @@ export function objectHref(id: string, { namespace, name }: Pick<Metadata, "name
 export function selectorText(selector: any): string {
   const labels = Object.entries(selector?.matchLabels ?? {}).map(([key, value]) => `${key}=${value}`);
   const expressions = (selector?.matchExpressions ?? []).map(({ key, operator, values }: any) =>
-    values ? `${key} ${operator.toLowerCase()} (${values})` : operator === "Exists" ? key : `!${key}`,
+    values?.length ? `${key} ${operator.toLowerCase()} (${values})` : operator === "Exists" ? key : `!${key}`,
   );
   return [...labels, ...expressions].join(",");
 }

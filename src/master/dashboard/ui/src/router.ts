@@ -1,9 +1,9 @@
 // The state of the page is in the fragment of its address, so that the address can be shared:
 // `#/deployments.apps/shop/web?tab=yaml&ns=shop`.
 
-import { signal } from "@preact/signals";
+import { computed, signal } from "@preact/signals";
 
-interface Target {
+export interface Target {
   path?: string[];
   query?: Record<string, string>;
 }
@@ -15,7 +15,25 @@ function parse(): Required<Target> {
 }
 
 export const route = signal(parse());
-addEventListener("hashchange", () => (route.value = parse()));
+/** Changes with the page, and not with its tab, filter or namespace. */
+export const pagePath = computed(() => route.value.path.join("/"));
+
+/** What would end with the present page, in sentences. */
+export const runningWork = signal<string[]>([]);
+
+/** Has the user confirm before the page is left, until the result is called. */
+export function guardWork(consequence: string): () => void {
+  runningWork.value = [...runningWork.value, consequence];
+  return () => (runningWork.value = runningWork.value.filter((other) => other !== consequence));
+}
+
+const mayOpen = (path = route.value.path) =>
+  path.join("/") === pagePath.value || !runningWork.value.length || confirm([...runningWork.value, "Leave this page?"].join("\n"));
+
+addEventListener("hashchange", () => {
+  if (mayOpen(parse().path)) route.value = parse();
+  else history.pushState(null, "", href({}));
+});
 
 /** The selected namespace; empty for all. */
 export const namespace = () => route.value.query.ns ?? "";
@@ -28,6 +46,7 @@ export function href({ path, query }: Target): string {
 }
 
 export function navigate(target: Target, replaces = false) {
+  if (!mayOpen(target.path)) return;
   history[replaces ? "replaceState" : "pushState"](null, "", href(target));
   route.value = parse();
 }

@@ -1,12 +1,16 @@
 // The login, and the connection to the master.
 
 import { computed, signal } from "@preact/signals";
-import { ApiError, call, loginProblem, setToken, sleep, token } from "./api";
+import { ApiError, call, ConnectionError, loginProblem, setToken, sleep, token } from "./api";
 import { receiveToken } from "./failover";
 import { confirmLogouts, endSessions, rememberSession } from "./logout";
 import { route, navigate } from "./router";
 
 const HEARTBEAT_MS = 3000;
+const RETRY_MS = 1000;
+const LOGIN_TRIES_MAX = 5;
+/** An election takes less time than this. */
+const ELECTION_MS_MAX = 6000;
 
 interface Session {
   /** Names the session for its end. A token that is no session has none. */
@@ -20,10 +24,25 @@ export const session = signal<Session | null>(null);
 /** Without a quorum, the master has only the objects that it last knew. */
 export const hasQuorum = computed(() => session.value?.hasQuorum !== false);
 export const isOffline = signal(false);
+/** Whether objects may have changed without the page knowing. */
+export const isStale = computed(() => isOffline.value || !hasQuorum.value);
 /** Changes when the master is back, or another one has its address. All watches then start anew. */
 export const connectionEpoch = signal(0);
 
-const sessionOf = (token: string): Promise<Session> => call("api/session", { headers: { Authorization: `Bearer ${token}` } });
+/** A link has left the address by now, so a reload would not repeat its login. */
+async function retried<T>(request: () => Promise<T>): Promise<T> {
+  for (let tries = 1; ; tries++) {
+    try {
+      return await request();
+    } catch (error) {
+      if (!(error instanceof ConnectionError) || tries === LOGIN_TRIES_MAX) throw error;
+    }
+    await sleep(RETRY_MS);
+  }
+}
+
+const sessionOf = (token: string) => retried(() => call<Session>("api/session", { headers: { Authorization: `Bearer ${token}` } }));
+const openSession = (link: string) => retried(() => call("sessions", { method: "POST", headers: { "Kontiki-Link": link } }));
 
 /** Any site can link here, so the login of another user is replaced only after a question. */
 async function adopt(offered: string) {
@@ -41,7 +60,7 @@ export async function logInFromAddress() {
   const { link, failover } = route.value.query;
   try {
     if (link || failover) navigate({ query: { link: "", failover: "" } }, true);
-    if (link) await adopt((await call("sessions", { method: "POST", headers: { "Kontiki-Link": link } })).token);
+    if (link) await adopt((await openSession(link)).token);
     else if (failover) await adopt(await receiveToken());
     else if (new URLSearchParams(location.search).has("state")) await (await import("./oidc")).finishLogin();
   } catch (error) {
@@ -61,6 +80,9 @@ export function logOut() {
   navigate({ path: [], query: { ns: "" } }, true);
 }
 
+/** When the master has first reported the present lack of a quorum. */
+let quorumLostAt: number | undefined;
+
 /** Asks the master who the user is. It also shows whether the master is there: a watch cannot. */
 export async function checkSession() {
   const asked = token.value;
@@ -68,6 +90,8 @@ export async function checkSession() {
     const found: Session = await call("api/session", { signal: AbortSignal.timeout(HEARTBEAT_MS) });
     if (token.value !== asked) return;
     rememberSession(found.id);
+    quorumLostAt = found.hasQuorum === false ? (quorumLostAt ?? Date.now()) : undefined;
+    if (quorumLostAt && session.value?.hasQuorum) found.hasQuorum = Date.now() - quorumLostAt < ELECTION_MS_MAX;
     if (JSON.stringify(found) !== JSON.stringify(session.value)) session.value = found;
     if (isOffline.value) connectionEpoch.value++;
     isOffline.value = false;
@@ -83,13 +107,14 @@ export async function checkSession() {
 
 // Another tab may have changed the token, and a hidden page must not go on showing the earlier user's objects.
 token.subscribe((value) => {
-  if (value) checkSession();
-  else session.value = null;
+  if (!value) return void (session.value = null);
+  loginProblem.value = "";
+  checkSession();
 });
 
 export async function keepSession() {
   for (;;) {
     await Promise.all([confirmLogouts(), token.value && !document.hidden && checkSession()]);
-    await sleep(isOffline.value ? 1000 : HEARTBEAT_MS);
+    await sleep(isOffline.value || quorumLostAt ? RETRY_MS : HEARTBEAT_MS);
   }
 }

@@ -188,14 +188,14 @@ await runAll({
     await see(row(card(page, "Capacity"), "Pods"), "77");
   },
 
-  async "a worker joins with the command, and is seen to arrive"() {
+  async "a worker joins again with the command, and is seen to arrive although its Machine has stayed"() {
     // The lab's worker becomes an empty machine, and needs the lab's options again.
     const inWorker = "lab exec worker-1 --";
     const [options] = (await kontiki(`${inWorker} ps -ww -e -o args`)).match(/--node-name .*--kubelet-cgroup-root \S+/);
     // Otherwise the lab joins it again, if it has left before the next start of its process.
     await kontiki(`${inWorker} touch /run/hold`);
     await kontiki(`${inWorker} kontiki leave --yes`);
-    await kubectl("delete machine.kontiki.dev worker-1 --ignore-not-found");
+    await kubectl("get machine.kontiki.dev worker-1");
     await go(page, "/nodes");
     await follow("Add a machine");
     const command = await createCommand();

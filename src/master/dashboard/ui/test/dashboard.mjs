@@ -131,11 +131,13 @@ await runAll({
     await press(page, "Apply");
     await see(page, ".data.plum has changed");
     assert.deepEqual(await data(), { apple: "2", pear: "5", plum: "5" });
+    await press(page, "Back to the editor");
+    await press(page, "Discard");
   },
 
   async "any kind is live, and hostile texts stay text"() {
     await go(page, "/clusterroles.rbac.authorization.k8s.io?q=onerror");
-    await see(page, "There are none.");
+    await see(page, "None matches the filter.");
     await kubectl(
       "create -f -",
       JSON.stringify({ apiVersion: "rbac.authorization.k8s.io/v1", kind: "ClusterRole", metadata: { name: `${HOSTILE}#?&,+` } }),
@@ -158,6 +160,8 @@ await runAll({
     await page.keyboard.type("echo $((6 * 7))x\n");
     await page.locator(".xterm-rows").getByText("42x").waitFor();
     await inspect(page, "shell");
+    await page.keyboard.type("exit\n");
+    await see(page, "The shell has ended");
   },
 
   async "a user of one namespace sees nothing else, until a revocation"() {
@@ -207,6 +211,7 @@ await runAll({
     await inspect(page, "drain");
     await press(page.getByRole("dialog"), "Drain");
     await see(page, "delete them yourself: default/outsider");
+    assert.equal(await kubectl("get node worker-1 -o jsonpath={.spec.unschedulable}"), "");
     await kubectl("delete pod outsider");
     await press(page.getByRole("dialog"), "Drain");
     await page.getByRole("dialog").waitFor({ state: "detached" });

@@ -119,6 +119,8 @@ await runAll({
     await press(page, "Review changes");
     await see(page, "data.key is read as base64, and stored as binary bytes");
     await inspect(page, "secret-review");
+    await press(page, "Back to the editor");
+    await press(page, "Discard");
   },
 
   async "a link or a selector lists exactly its pods"() {
@@ -140,7 +142,7 @@ await runAll({
     await create(...nodes, ...own, pod("api", "api", "fake-10"), pod("fake-1-tool", "api-2", "fake-10"), set);
     const shows = (...expected) => until(`it lists ${expected}`, async () => String(await names()) === String(expected));
     await go(page, "/nodes/fake-1");
-    await page.getByRole("link", { name: "All 35 pods" }).click();
+    await page.getByRole("link", { name: "Show all 35" }).click();
     await page.getByLabel("Select all").check();
     assert.equal(await page.locator(".title [role=status]").innerText(), "35 · 35 selected");
     await inspect(page, "pods-of-node");

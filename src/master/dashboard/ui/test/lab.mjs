@@ -1,12 +1,13 @@
 // What the tests share. tests/src/browser.rs starts their lab, and sets the environment.
 // With SCREENSHOTS=DIR they also save the pages that they check, and ONLY=REGEX selects tests.
+// TEST_BROWSER=firefox runs them in Firefox.
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import fs from "node:fs";
 import os from "node:os";
 import axe from "axe-core";
-import { chromium } from "playwright-core";
+import { chromium, firefox } from "playwright-core";
 
 export const dir = fs.mkdtempSync(`${os.tmpdir()}/kontiki-dashboard-`);
 process.on("exit", () => fs.rmSync(dir, { recursive: true }));
@@ -22,17 +23,24 @@ export const kontiki = (line, input) => run(process.env.KONTIKI, line, input);
 export const kubectl = (line, input) => run("kubectl", `--cache-dir=${dir}/cache ${line}`, input);
 
 const TIMEOUT_MS = 60000;
-const browser = await chromium.launch({ executablePath: "/usr/bin/chromium", args: ["--no-proxy-server", "--ignore-certificate-errors"] });
+const isFirefox = process.env.TEST_BROWSER === "firefox";
+const browser = await (isFirefox
+  ? firefox.launch({ channel: "moz-firefox", executablePath: "/usr/bin/firefox-esr", firefoxUserPrefs: { "network.proxy.type": 0 } })
+  : chromium.launch({
+      executablePath: "/usr/bin/chromium",
+      args: ["--no-proxy-server", "--ignore-certificate-errors"],
+      ignoreDefaultArgs: ["--disable-back-forward-cache"],
+    }));
 /** Script errors and violations of the content security policy. */
 const errors = [];
 
 /** A page in a browser of its own. */
 export async function open(url) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 860 }, colorScheme: "light" });
+  const context = await browser.newContext({ viewport: { width: 1280, height: 860 }, colorScheme: "light", ignoreHTTPSErrors: isFirefox });
   context.setDefaultTimeout(TIMEOUT_MS);
   const page = await context.newPage();
   page.on("pageerror", (error) => errors.push(error.stack));
-  page.on("console", (message) => /Content Security Policy|Trusted/.test(message.text()) && errors.push(message.text()));
+  page.on("console", (message) => /Content.Security.Policy|Trusted/.test(message.text()) && errors.push(message.text()));
   await page.goto(url);
   return page;
 }

@@ -163,6 +163,8 @@ await runAll({
     await see(page.locator(".xterm-rows"), "#");
     await page.keyboard.type("echo on-$(hostname)\n");
     await see(page.locator(".xterm-rows"), "on-crash");
+    await page.keyboard.type("exit\n");
+    await see(page, "has ended, and cannot start again");
     await kubectl("delete pod crash --now --wait=false");
   },
 

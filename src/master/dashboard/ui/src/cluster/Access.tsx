@@ -51,6 +51,7 @@ async function grant(values: Record<string, string>, cas: string, config: KubeOb
   if (!role || !scope) throw new Error("Choose a role, and what it applies to.");
   const namespace = scope === WHOLE_CLUSTER ? "" : scope;
   if (!user || RESERVED.test(user)) throw new Error("The name of a user must not be empty, or begin with system: or kube-apiserver.");
+  if (/[\p{Cc}\p{Cf}]/u.test(user)) throw new Error(`The name ${user} has an invisible character. Type it instead of pasting it.`);
   const resource = byId(bindingId(namespace))!;
   const name = bindingName(user, role);
   const binding = {

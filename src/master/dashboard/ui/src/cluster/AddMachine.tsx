@@ -6,8 +6,9 @@ import { Command, ConfirmButton, Field, useTask } from "../forms";
 import { useList, usePoll } from "../live";
 import { condition, isReady } from "../objects";
 import { age, Badge, Card, now, Problem, Table, toneOf } from "../parts";
-import { list, objectHref } from "../resources";
+import { objectHref } from "../resources";
 import { route } from "../router";
+import { decodeBase64, textOf } from "../secrets";
 import { ADDRESS_PATTERN, Needs, READ_CONFIG, useClusterInfo, useConfig, useMachines, type Permission } from "./common";
 
 const SECRETS_PATH = "/api/v1/namespaces/kube-system/secrets";
@@ -26,14 +27,20 @@ const PERMISSIONS: Permission[] = [
   ...["create", "list", "delete"].map((verb): Permission => [verb, "secrets", { namespace: "kube-system" }]),
 ];
 
+/** The tab keeps the last invitation under this key, so that it outlives a reload. */
+const INVITATION_KEY = "invitation";
+
+/** It has no credential: the secret half of the token is only in its Secret. */
 interface Invitation {
   id: string;
-  command: string;
+  /** The command before and after the token. */
+  words: [string[], string[]];
   isForMaster: boolean;
+  created: string;
   expires: string;
-  /** The machines that were there before the token. */
-  known: Set<string>;
 }
+
+const fieldOf = ({ data }: KubeObject, key: string) => textOf(decodeBase64(data?.[key])) ?? "";
 
 function randomText(length: number): string {
   // Bytes beyond the last whole round of the alphabet would favour its first letters.
@@ -42,7 +49,6 @@ function randomText(length: number): string {
 }
 
 async function invite({ role, hours, address, site }: Record<string, string>, pin: string): Promise<Invitation> {
-  const known = new Set((await list("machines.kontiki.dev")).map((machine) => machine.metadata.uid));
   const [id, secret] = [randomText(6), randomText(16)];
   const expires = new Date(Date.now() + Number(hours) * 3600000).toISOString().replace(/\.\d+/, "");
   const { group, flags } = ROLES[role];
@@ -55,16 +61,27 @@ async function invite({ role, hours, address, site }: Record<string, string>, pi
     description: "created in the dashboard",
     expiration: expires,
   };
-  await post(SECRETS_PATH, {
+  const { metadata } = await post(SECRETS_PATH, {
     apiVersion: "v1",
     kind: "Secret",
     type: SECRET_TYPE,
     metadata: { name: `bootstrap-token-${id}` },
     stringData,
   });
-  const words = ["kontiki join", address.startsWith("[") ? `'${address}'` : address, ...flags, `--token ${id}.${secret}`];
-  const command = [...words, `--discovery-token-ca-cert-hash ${pin}`, ...(site ? [`--node-site ${site}`] : [])].join(" ");
-  return { id, command, expires, known, isForMaster: group === MASTER_GROUP };
+  const words: Invitation["words"] = [
+    ["kontiki join", address.startsWith("[") ? `'${address}'` : address, ...flags],
+    [`--discovery-token-ca-cert-hash ${pin}`, ...(site ? [`--node-site ${site}`] : [])],
+  ];
+  const invitation = { id, words, created: metadata.creationTimestamp!, expires, isForMaster: group === MASTER_GROUP };
+  sessionStorage.setItem(INVITATION_KEY, JSON.stringify(invitation));
+  return invitation;
+}
+
+/** A machine that joins again keeps its Machine, and gets new certificates. */
+function hasJoinedSince({ metadata, status }: KubeObject, time: string): boolean {
+  const issued: string[] = (status?.observed?.certificates ?? []).map(({ issuedAt }: { issuedAt: string }) => issuedAt);
+  const isLater = (other: string) => Date.parse(other) >= Date.parse(time);
+  return isLater(metadata.creationTimestamp!) || (issued.length > 0 && issued.every(isLater));
 }
 
 /** The address of a master for machines in other networks. */
@@ -125,7 +142,7 @@ function Form({ pin, onInvited }: { pin: string; onInvited: (invitation: Invitat
 
 function Arrivals({ invitation, isValid }: { invitation: Invitation; isValid: boolean }) {
   const { items, error } = useMachines();
-  const arrived = items.filter((machine) => !invitation.known.has(machine.metadata.uid));
+  const arrived = items.filter((machine) => hasJoinedSince(machine, invitation.created));
   const rows = arrived.map((machine) => {
     const { reason = "Joining", message } = condition(machine, "Ready") ?? {};
     const { observed, raft } = machine.status ?? {};
@@ -156,9 +173,10 @@ function Arrivals({ invitation, isValid }: { invitation: Invitation; isValid: bo
 }
 
 function Tokens({ secrets }: { secrets: KubeObject[] }) {
-  const rows = secrets.map(({ metadata, data }) => {
+  const rows = secrets.map((secret) => {
+    const { metadata } = secret;
     const [id, groups, expires, description] = ["token-id", "auth-extra-groups", "expiration", "description"].map((key) =>
-      new TextDecoder().decode(Uint8Array.from(atob(data?.[key] ?? ""), (c) => c.charCodeAt(0))),
+      fieldOf(secret, key),
     );
     const remove = () => call(`${SECRETS_PATH}/${metadata.name}`, { method: "DELETE" }).catch(ignoring(404));
     return [
@@ -182,22 +200,23 @@ function Tokens({ secrets }: { secrets: KubeObject[] }) {
 
 function Steps() {
   const config = useConfig();
-  const [invitation, setInvitation] = useState<Invitation>();
-  const secrets = useList(SECRETS_PATH, { fieldSelector: `type=${SECRET_TYPE}` }).items;
+  const [invitation, setInvitation] = useState<Invitation | null>(() => JSON.parse(sessionStorage.getItem(INVITATION_KEY) ?? "null"));
+  const { items: secrets, isLoaded } = useList(SECRETS_PATH, { fieldSelector: `type=${SECRET_TYPE}` });
+  const secret = secrets.find(({ metadata }) => metadata.name === `bootstrap-token-${invitation?.id}`);
   // The list has a new token a moment after its creation.
-  const listed = useRef(new Set<string>()).current;
-  secrets.forEach((secret) => listed.add(secret.metadata.name));
-  if (!config) return null;
-  const name = `bootstrap-token-${invitation?.id}`;
-  const isDeleted = listed.has(name) && !secrets.some((secret) => secret.metadata.name === name);
-  const isValid = !!invitation && !isDeleted && Date.parse(invitation.expires) > now.value;
+  const listedId = useRef(invitation?.id);
+  if (secret) listedId.current = invitation!.id;
+  if (!config || !isLoaded) return null;
+  const isValid = !!invitation && (!!secret || listedId.current !== invitation.id) && Date.parse(invitation.expires) > now.value;
+  const command =
+    secret && invitation!.words.map((part) => part.join(" ")).join(` --token ${invitation!.id}.${fieldOf(secret, "token-secret")} `);
   return (
     <div class="cards">
       <Form pin={config.status.ca.pin} onInvited={setInvitation} />
       {invitation && (
         <Card wide title="2. Run this on the new machine, as root">
           {isValid ? (
-            <Command label="Join command" text={invitation.command} />
+            command && <Command label="Join command" text={command} />
           ) : (
             <p>The token was used, has expired or was deleted. Create another command.</p>
           )}

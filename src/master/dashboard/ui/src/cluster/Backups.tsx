@@ -4,7 +4,8 @@ import { useState } from "preact/hooks";
 import { ApiError, call, send, type KubeObject } from "../api";
 import { Command, ConfirmButton, download, useTask } from "../forms";
 import { condition } from "../objects";
-import { age, Badge, Card, duration, Facts, Problem, sentence, Table } from "../parts";
+import { age, Card, duration, Facts, Problem, sentence, State, Table } from "../parts";
+import { hasQuorum } from "../session";
 import { bytesText } from "../usage";
 import { ADMINISTER, Needs, READ_CONFIG, useConfig, useMachines } from "./common";
 import { TaskLink } from "./pages";
@@ -59,6 +60,11 @@ function Downloads() {
       </Card>
       <Card title="2. Keep the recovery file">
         <p>No snapshot can be restored without it. You need it only once. Keep it apart from the snapshots.</p>
+        {!hasQuorum.value && (
+          <p>
+            Each master also has it, as <code>/etc/kontiki/pki/recovery.key</code>. Copy it from there if this master cannot send it.
+          </p>
+        )}
         <ConfirmButton title="Download the recovery file?" button="Download the recovery file" run={saveRecoveryFile}>
           <p>Anyone who has this file and a snapshot has full access to the cluster and all its Secrets. Store it like a password.</p>
         </ConfirmButton>
@@ -92,7 +98,7 @@ function Schedule({ config }: { config: KubeObject }) {
     <Card wide title="Scheduled backups" action={<TaskLink to="settings" text="Change the schedule" query={{ q: "backups." }} />}>
       <Facts
         facts={{
-          State: [<Badge tone={tone}>{state?.reason}</Badge>, sentence(state?.message)],
+          State: [<State tone={tone}>{state?.reason}</State>, sentence(state?.message)],
           Interval: seconds && duration(seconds * 1000),
           Destination: config.spec.backups?.destination ?? "The disk of each master. A bucket also survives the loss of all masters.",
         }}

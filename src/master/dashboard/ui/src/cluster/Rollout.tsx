@@ -1,10 +1,12 @@
 // Follows a change of the ClusterConfig, as `kontiki upgrade status` does.
 
 import { patch, type KubeObject } from "../api";
+import { LastChange } from "../Changes";
 import { ConfirmButton, useTask } from "../forms";
 import { condition } from "../objects";
-import { Badge, Problem, Prose, sentence, Table, toneOf, type Tone } from "../parts";
+import { Cut, Problem, Prose, sentence, State, Table, toneOf, type Tone } from "../parts";
 import { may, objectHref } from "../resources";
+import { href } from "../router";
 import { CONFIG_PATH, useMachines } from "./common";
 
 const ROWS_MAX = 20;
@@ -49,7 +51,7 @@ export function Rollout({ config, isBrief }: { config: KubeObject; isBrief?: boo
       <a href={objectHref("machines.kontiki.dev", machine.metadata)}>{machine.metadata.name}</a>,
       machine.status?.observed?.role,
       machine.status?.observed?.version,
-      state && <Badge tone={toneOf(state.reason!)}>{state.reason}</Badge>,
+      state && <State tone={toneOf(state.reason!)}>{state.reason}</State>,
       <span class="message">{state?.message}</span>,
     ];
   });
@@ -75,9 +77,14 @@ export function Rollout({ config, isBrief }: { config: KubeObject; isBrief?: boo
         <Prose text={sentence(message)} />
       </p>
       <Problem text={task.error} />
+      {tone === "bad" && <LastChange kind="clusterconfigs.kontiki.dev" name={config.metadata.name} />}
       {isMoving && <progress aria-label="Machines that have changed" value={machines.filter(isDone).length} max={machines.length} />}
-      {!(isBrief && reason === "UpToDate") && <Table titles={["Machine", "Role", "Version", "State", "Details"]} rows={rows} empty="" />}
-      {machines.length > ROWS_MAX && !isBrief && <small>And {machines.length - ROWS_MAX} more.</small>}
+      {!(isBrief && reason === "UpToDate") && (
+        <>
+          <Table titles={["Machine", "Role", "Version", "State", "Details"]} rows={rows} empty="" />
+          <Cut shown={rows.length} total={machines.length} all={href({ path: ["machines.kontiki.dev"] })} />
+        </>
+      )}
     </section>
   );
 }

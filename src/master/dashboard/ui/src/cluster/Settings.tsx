@@ -2,11 +2,14 @@
 
 import { useState } from "preact/hooks";
 import type { KubeObject } from "../api";
+import { LastChange } from "../Changes";
+import { useDraft } from "../drafts";
 import { Confirm, useTask } from "../forms";
 import { usePoll } from "../live";
 import { update } from "../manifests";
+import { isEqual } from "../mergePatch";
 import { condition } from "../objects";
-import { Badge, Card, counted, Filter, Problem, Prose, sentence, Table, toneOf } from "../parts";
+import { Card, counted, Filter, Problem, Prose, sentence, State, Table, toneOf } from "../parts";
 import { apiPath, byId, may } from "../resources";
 import { navigate, route } from "../router";
 import { parseDocuments, toYaml } from "../yaml";
@@ -62,6 +65,15 @@ function textOf({ form }: Setting, value: any): string {
   return form === "word" ? String(value) : form === "lines" ? value.join("\n") : toYaml(value).trimEnd();
 }
 
+/** The help has a default as the flag takes it, with commas between entries. This returns it as the field takes it. */
+function defaultText({ form, schema }: Setting, text: string): string {
+  const entries = text.includes(" ") ? [] : text.split(",");
+  if (form === "word" || !entries.length) return text;
+  if (form === "lines") return entries.join("\n");
+  const isMap = schema.type === "object" && entries.every((entry) => /[<=]/.test(entry));
+  return isMap ? toYaml(Object.fromEntries(entries.map((entry) => entry.split(/[<=](.*)/)))).trimEnd() : text;
+}
+
 /** An empty text removes the field, which then has its default. */
 async function valueOf({ path, form, schema }: Setting, text: string): Promise<unknown> {
   const word = text.trim();
@@ -102,19 +114,24 @@ function pendingNotices(config: KubeObject): string[] {
   return [isUndone ? `the change to ${version} has failed, and is not tried again` : `the spec also asks for the release ${version}`];
 }
 
+/** Settings that apply where the object has none. */
+type Fallback = [source: string, settings: unknown];
+
 interface RowProps {
   setting: Setting;
   text: string;
-  /** What applies while the field is empty, if the schema does not say it. */
-  fallback?: string;
+  fallbacks: Fallback[];
   isEdited: boolean;
   isReadOnly: boolean;
   onInput: (text: string) => void;
 }
 
-function Row({ setting: { path, schema, form }, text, fallback, isEdited, isReadOnly, onInput }: RowProps) {
-  const [, help, byDefault] = (schema.description ?? "").match(/^(.*?)(?: \[default: (.*)\])?$/s)!;
-  const placeholder = fallback || byDefault;
+function Row({ setting, text, fallbacks, isEdited, isReadOnly, onInput }: RowProps) {
+  const { path, schema, form } = setting;
+  const [, help, byDefault = ""] = (schema.description ?? "").match(/^(.*?)(?: \[default: (.*)\])?$/s)!;
+  const inherited = fallbacks.map(([source, settings]) => [source, textOf(setting, valueAt(settings, path))]);
+  const [source, applied] = inherited.find(([, text]) => text) ?? ["Default", defaultText(setting, byDefault)];
+  const placeholder = applied && `${source}:${applied.includes("\n") ? "\n" : " "}${applied}`;
   const choices = schema.type === "boolean" ? ["true", "false"] : schema.enum;
   const common = {
     id: `setting-${path}`,
@@ -134,7 +151,7 @@ function Row({ setting: { path, schema, form }, text, fallback, isEdited, isRead
       </div>
       {choices ? (
         <select {...common} class={text ? "" : "quiet"}>
-          <option value="">{placeholder ? `Default: ${placeholder}` : "Default"}</option>
+          <option value="">{placeholder || "Default"}</option>
           {choices.map((choice) => (
             <option value={choice}>{choice}</option>
           ))}
@@ -142,15 +159,15 @@ function Row({ setting: { path, schema, form }, text, fallback, isEdited, isRead
       ) : form === "word" ? (
         <input
           {...common}
-          placeholder={placeholder && `Default: ${placeholder}`}
+          placeholder={placeholder}
           {...(schema.type === "integer" ? { type: "number", min: schema.minimum, max: schema.maximum } : { type: "text" })}
         />
       ) : (
         <textarea
           {...common}
-          placeholder={placeholder && `Default: ${placeholder}`}
+          placeholder={placeholder}
           spellcheck={false}
-          rows={Math.min(16, text.split("\n").length + 1)}
+          rows={Math.min(16, (text || placeholder).split("\n").length + 1)}
         />
       )}
     </div>
@@ -161,16 +178,20 @@ interface FormProps {
   kind: "ClusterConfig" | "Machine";
   path: string;
   object: KubeObject;
-  /** The settings that apply where the object has none. */
-  inherited: unknown;
+  /** The first that has a setting counts. */
+  fallbacks: Fallback[];
   isReadOnly: boolean;
 }
 
-function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
+function Form({ kind, path, object, fallbacks, isReadOnly }: FormProps) {
   const { data, error } = usePoll<any>(SCHEMAS_PATH, SCHEMA_POLL_MS);
-  const { q = "", set = "" } = route.value.query;
+  const { q = "", set = "", tab = "" } = route.value.query;
+  const owner = kind === "Machine" ? object.metadata.name : "the cluster";
   /** `base` is the object at the first edit, so that a later change by someone else is not overwritten. */
-  const [draft, setDraft] = useState<{ base: KubeObject; texts: Record<string, string> }>();
+  const [draft, setDraft] = useDraft<{ base: KubeObject; texts: Record<string, string> }>(`the settings of ${owner}`, {
+    path: route.value.path,
+    query: { tab },
+  });
   const [notices, setNotices] = useState<string[]>();
   const task = useTask();
   if (!data) return <Problem text={error && `The schema of the settings cannot be read: ${error.message}`} />;
@@ -194,6 +215,11 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
   const shown = all.filter((setting) => matches(setting) && (!set || saved(setting) || edited.includes(setting)));
   const sections = [...new Set(shown.map((setting) => setting.section))].sort();
   const value = (text: string) => (text.trim() ? <pre>{text}</pre> : <span class="quiet">default</span>);
+  const edit = (setting: Setting, text: string) => {
+    const texts = { ...draft?.texts, [setting.path]: text };
+    if (text === saved(setting)) delete texts[setting.path];
+    setDraft(Object.keys(texts).length ? { base, texts } : undefined);
+  };
   const discard = () => task.start(async () => setDraft(undefined));
   const apply = async () => {
     await save(false);
@@ -219,6 +245,7 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
               <input type="checkbox" checked={!!set} onChange={() => navigate({ query: { set: set ? "" : "true" } }, true)} /> Only those
               that are set
             </label>
+            <span class="quiet">{shown.length < all.length && `${shown.length} of ${all.length} settings`}</span>
             <Filter value={q} />
           </div>
           <Problem text={task.error?.replace(/^\S+ "\S+" is (forbidden|invalid): (?=spec)/, "")} />
@@ -234,10 +261,10 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
                     key={setting.path}
                     setting={setting}
                     text={current(setting)}
-                    fallback={textOf(setting, valueAt(inherited, setting.path))}
+                    fallbacks={fallbacks}
                     isEdited={edited.includes(setting)}
                     isReadOnly={isReadOnly}
-                    onInput={(text) => setDraft({ base, texts: { ...draft?.texts, [setting.path]: text } })}
+                    onInput={(text) => edit(setting, text)}
                   />
                 ))}
             </Card>
@@ -247,7 +274,7 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
       </form>
       {notices && (
         <Confirm
-          title={`Change ${counted(edited.length, "setting")} of ${kind === "Machine" ? object.metadata.name : "the cluster"}?`}
+          title={`Change ${counted(edited.length, "setting")} of ${owner}?`}
           button="Apply"
           run={apply}
           onClose={() => setNotices(undefined)}
@@ -273,17 +300,27 @@ function Form({ kind, path, object, inherited, isReadOnly }: FormProps) {
 
 function MachineSettings({ machine }: { machine: KubeObject }) {
   const state = condition(machine, "UpToDate");
+  const observed = machine.status?.observed;
+  const isUndone = state?.reason === "Failed" && observed?.failure && !isEqual(observed.failure.assignment.options, observed.options);
   return (
     <>
-      <p role="status" class={`health ${toneOf(state?.reason ?? "") || "warn"}`}>
-        <Badge tone={toneOf(state?.reason ?? "")}>{state?.reason}</Badge> {sentence(state?.message)} These settings take precedence over the
-        machine's flags and the settings of the cluster.
-      </p>
+      <section class={`health ${toneOf(state?.reason ?? "") || "warn"}`}>
+        <p role="status">
+          <State tone={toneOf(state?.reason ?? "")}>{state?.reason}</State> <Prose text={sentence(state?.message)} />{" "}
+          {isUndone
+            ? "The machine runs with its earlier settings. Correct or empty the one that has failed."
+            : "These settings take precedence over the machine's flags and the settings of the cluster."}
+        </p>
+        {isUndone && <LastChange kind="machines.kontiki.dev" name={machine.metadata.name} />}
+      </section>
       <Form
         kind="Machine"
         path={apiPath(byId("machines.kontiki.dev")!, "", machine.metadata.name)}
         object={machine}
-        inherited={useConfig()?.spec}
+        fallbacks={[
+          ["Its flag or file", observed?.localOptions],
+          ["The cluster's", useConfig()?.spec],
+        ]}
         isReadOnly={!may("patch", "machines.kontiki.dev")}
       />
     </>
@@ -301,7 +338,7 @@ function ClusterSettings() {
         kind="ClusterConfig"
         path={CONFIG_PATH}
         object={config}
-        inherited={config.status.fixed}
+        fallbacks={[["Default", config.status.fixed]]}
         isReadOnly={!may("patch", "clusterconfigs.kontiki.dev")}
       />
     </>

@@ -11,12 +11,10 @@ import { parseDocuments } from "../yaml";
 export const CONFIG_PATH = "/apis/kontiki.dev/v1/clusterconfigs/cluster";
 const CLUSTER_INFO_PATH = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 
-/** The ClusterConfig, once it has a status. It outlasts the errors of masters that restart. */
+/** The ClusterConfig, once it has a status. */
 export function useConfig(mayRead = true): KubeObject | undefined {
   const [found] = useList(mayRead ? listPath("clusterconfigs.kontiki.dev") : null).items;
-  const [last, setLast] = useState<KubeObject>();
-  useEffect(() => found?.status && setLast(found), [found]);
-  return found?.status ? found : last;
+  return found?.status && found;
 }
 
 export const useMachines = () => useList(listPath("machines.kontiki.dev"));

@@ -2,14 +2,16 @@
 
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { ApiError, lines, send, withQuery, type KubeObject } from "../api";
-import { download } from "../forms";
+import { ApiError, lines, send, sleep, withQuery, type KubeObject } from "../api";
+import { download, useTask } from "../forms";
 import { useList } from "../live";
+import { announce } from "../Notices";
 import { containerStatus } from "../objects";
 import { counted, Filter, Problem } from "../parts";
 import { apiPath, byId, selectorText } from "../resources";
 import { route, navigate } from "../router";
 import { connectionEpoch } from "../session";
+import { withoutEscapes } from "../texts";
 
 const LINES_MAX = 2000;
 const LINE_LENGTH_MAX = 4000;
@@ -17,7 +19,7 @@ const LINE_LENGTH_MAX = 4000;
 const PODS_MAX = 30;
 const DRAW_MS = 100;
 const SOURCE_COLOURS = 6;
-const ESCAPE_SEQUENCE = /\x1b\[[\d;?]*[a-zA-Z]/g;
+const RETRY_MS = 1500;
 
 /** The container in the address, else the default one. `pod` can be a template. */
 export function selectedContainer(pod: KubeObject): string {
@@ -49,38 +51,76 @@ interface Line {
   text: string;
 }
 
+let lineCount = 0;
+const byTime = (a: Line, b: Line) => (a.time < b.time ? -1 : a.time > b.time ? 1 : 0);
+const shortened = (text: string) =>
+  text.length > LINE_LENGTH_MAX
+    ? `${text.slice(0, LINE_LENGTH_MAX)}… [${text.length - LINE_LENGTH_MAX} more characters in the download]`
+    : text;
+
+/** Requests the log of a pod. Its lines come in the batches in which they arrive. */
+async function openLog({ namespace, name: pod }: KubeObject["metadata"], query: Parameters<typeof withQuery>[1], signal?: AbortSignal) {
+  const response = await send(withQuery(`${apiPath(byId("pods")!, namespace, pod)}/log`, { ...query, timestamps: true }), { signal });
+  let time = "";
+  const parse = (line: string): Line => {
+    const [, second, fraction, text = line] = line.match(/^(\d{4}-[\dT:-]+)\.?(\d*)\S* (.*)/s) ?? [];
+    if (second) time = `${second}.${fraction.padEnd(9, "0")}Z`;
+    return { key: lineCount++, time, pod, text: withoutEscapes(text) };
+  };
+  return (async function* () {
+    for await (const batch of lines(response)) yield batch.map(parse);
+  })();
+}
+
 /** Follows a container in each pod. The lines of pods and runs that have ended stay. */
 function useLines(pods: KubeObject[], container: string, previous: string) {
-  const [state, setState] = useState<{ lines: Line[]; errors: Record<string, string> }>({ lines: [], errors: {} });
+  const [shown, setShown] = useState({ lines: [] as Line[], isCut: false });
+  const [errors, setErrors] = useState<Record<string, string>>({});
   const feed = useRef({
     streams: new Map<string, AbortController>(),
     newest: new Map<string, string>(),
     arrived: [] as Line[],
-    count: 0,
+    isCut: false,
     timer: 0,
+    pods,
   }).current;
+  feed.pods = pods;
   const draw = () => {
     const added = feed.arrived.splice(0);
-    const byTime = (a: Line, b: Line) => (a.time < b.time ? -1 : a.time > b.time ? 1 : 0);
     feed.timer = 0;
-    setState((before) => ({ ...before, lines: [...before.lines, ...added].sort(byTime).slice(-LINES_MAX) }));
+    setShown((before) => {
+      const all = [...before.lines, ...added].sort(byTime);
+      return { lines: all.slice(-LINES_MAX), isCut: before.isCut || feed.isCut || all.length > LINES_MAX };
+    });
   };
-  const follow = async ({ namespace, name: pod }: KubeObject["metadata"], signal: AbortSignal) => {
-    const query = { container, previous, follow: !previous, timestamps: true, tailLines: Math.ceil(LINES_MAX / pods.length) };
-    const response = await send(withQuery(`${apiPath(byId("pods")!, namespace, pod)}/log`, query), { signal });
-    setState(({ lines, errors: { [pod]: _, ...errors } }) => ({ lines, errors }));
-    // The status of a pod names a container after it has started, so an earlier stream may have had these lines.
-    const seenUntil = feed.newest.get(pod) ?? "";
-    for await (const batch of lines(response)) {
-      for (const line of batch.slice(-LINES_MAX)) {
-        const [, second = "", fraction = "", text = line] = line.match(/^(\d{4}-[\dT:-]+)\.?(\d*)\S* (.*)/s) ?? [];
-        const time = `${second}.${fraction.padEnd(9, "0")}Z`;
-        if (second && time <= seenUntil) continue;
-        feed.newest.set(pod, time);
-        feed.arrived.push({ key: feed.count++, time, pod, text: text.slice(0, LINE_LENGTH_MAX).replace(ESCAPE_SEQUENCE, "") });
-      }
+  const read = async (pod: KubeObject["metadata"], signal: AbortSignal) => {
+    // An earlier stream may have had these lines: one that has broken off, or one from before the status named its container.
+    const seenUntil = feed.newest.get(pod.name) ?? "";
+    const tailLines = Math.ceil(LINES_MAX / pods.length);
+    const batches = await openLog(pod, { container, previous, follow: !previous, tailLines }, signal);
+    setErrors(({ [pod.name]: _, ...others }) => others);
+    let count = 0;
+    for await (const batch of batches) {
+      const added = batch.filter(({ time }) => !time || time > seenUntil);
+      if (!added.length) continue;
+      feed.isCut ||= (count += added.length) >= tailLines;
+      feed.newest.set(pod.name, added.at(-1)!.time);
+      feed.arrived.push(...added.slice(-LINES_MAX).map((line) => ({ ...line, text: shortened(line.text) })));
       feed.arrived.splice(0, feed.arrived.length - PODS_MAX * LINES_MAX);
       feed.timer ||= setTimeout(draw, DRAW_MS);
+    }
+  };
+  const follow = async (pod: KubeObject["metadata"], signal: AbortSignal) => {
+    const report = (text: string) => signal.aborted || setErrors((others) => ({ ...others, [pod.name]: text }));
+    const isRunning = () => feed.pods.some((p) => p.metadata.uid === pod.uid && containerStatus(p, container)?.state?.running);
+    while (!signal.aborted) {
+      const error: Error | undefined = await read(pod, signal).catch((error) => error);
+      if (error instanceof ApiError && error.code < 500) return report(error.message);
+      // A stream also ends without an error when the node's agent stops. The end of a container reaches its status a moment later.
+      if (!error) await sleep(RETRY_MS);
+      if (!error && (previous || !isRunning())) return;
+      report(`The log of ${pod.name} has broken off, and is requested again. ${error instanceof ApiError ? error.message : ""}`);
+      if (error) await sleep(RETRY_MS);
     }
   };
   const runs = new Map(pods.map((pod) => [`${pod.metadata.uid} ${containerStatus(pod, container)?.containerID}`, pod.metadata]));
@@ -94,14 +134,25 @@ function useLines(pods: KubeObject[], container: string, previous: string) {
       if (feed.streams.has(run)) continue;
       const abort = new AbortController();
       feed.streams.set(run, abort);
-      follow(pod, abort.signal).catch((error) => {
-        const text = error instanceof ApiError ? error.message : `The log of ${pod.name} has broken off.`;
-        if (!abort.signal.aborted) setState(({ lines, errors }) => ({ lines, errors: { ...errors, [pod.name]: text } }));
-      });
+      follow(pod, abort.signal);
     }
   }, [String([...runs.keys()])]);
   useEffect(() => () => feed.streams.forEach((abort) => abort.abort()), []);
-  return { lines: state.lines, errors: pods.flatMap((pod) => state.errors[pod.metadata.name] ?? []) };
+  return { ...shown, errors: pods.flatMap((pod) => errors[pod.metadata.name] ?? []) };
+}
+
+/** All that the nodes still have, in full length, and the lines of `shown` that are from pods and runs that have gone. */
+async function allLines(pods: KubeObject[], container: string, previous: string, shown: Line[]): Promise<Line[]> {
+  const batches: Line[][] = [];
+  const read = async ({ metadata }: KubeObject) => {
+    for await (const batch of await openLog(metadata, { container, previous })) batches.push(batch);
+  };
+  await Promise.all(
+    pods.map((pod) => read(pod).catch((error) => announce(`The download may lack lines of ${pod.metadata.name}: ${error.message}`))),
+  );
+  const all = batches.flat();
+  const known = new Set(all.map(({ pod, time }) => pod + time));
+  return [...all, ...shown.filter(({ pod, time }) => !known.has(pod + time))].sort(byTime);
 }
 
 interface LogProps {
@@ -115,7 +166,8 @@ interface LogProps {
 
 function LogView({ name, template, pods, note }: LogProps) {
   const { previous = "", times = "", q = "" } = route.value.query;
-  const { lines, errors } = useLines(pods, selectedContainer(template), previous);
+  const task = useTask();
+  const { lines, isCut, errors } = useLines(pods, selectedContainer(template), previous);
   const view = useRef<HTMLPreElement>(null);
   const isAtEnd = useRef(true);
   useLayoutEffect(() => {
@@ -124,8 +176,18 @@ function LogView({ name, template, pods, note }: LogProps) {
   const onScroll = () => (isAtEnd.current = view.current!.scrollHeight - view.current!.scrollTop < view.current!.clientHeight + 20);
   const sources = useRef(new Map<string, number>()).current;
   const colour = (pod: string) => (sources.get(pod) ?? sources.set(pod, sources.size).get(pod)!) % SOURCE_COLOURS;
-  const shown = lines.filter(({ pod, text }) => `${note ? pod : ""} ${text}`.toLowerCase().includes(q.toLowerCase()));
-  const save = () => download(`${name}.log`, shown.map(({ time, pod, text }) => `${time} ${note ? `${pod} ` : ""}${text}\n`).join(""));
+  const matches = ({ text }: Line) => text.toLowerCase().includes(q.toLowerCase());
+  const shown = lines.filter(matches);
+  const save = async () => {
+    const all = (await allLines(pods, selectedContainer(template), previous, lines)).filter(matches);
+    download(`${name}.log`, all.map(({ time, pod, text }) => `${time} ${note ? `${pod} ` : ""}${text}\n`).join(""));
+  };
+  const ended = !note && !previous && containerStatus(pods[0], selectedContainer(template))?.state?.terminated;
+  const remarks = [
+    isCut && `Only the newest ${lines.length} lines are here. Download has all that ${q ? "match" : "the node keeps"}.`,
+    q && `The filter shows ${shown.length} of ${counted(lines.length, "line")}.`,
+    ended && `The container has ended with exit code ${ended.exitCode}.`,
+  ];
   const option = (parameter: string, value: string, title: string) => (
     <label>
       <input type="checkbox" checked={!!value} onChange={() => navigate({ query: { [parameter]: value ? "" : "true" } }, true)} /> {title}
@@ -139,9 +201,16 @@ function LogView({ name, template, pods, note }: LogProps) {
         {option("times", times, "Timestamps")}
         <span class="quiet">{note}</span>
         <Filter value={q} />
-        <button onClick={save}>Download</button>
+        <button disabled={task.isBusy} onClick={() => task.start(save)}>
+          Download
+        </button>
       </div>
-      <Problem text={errors[0] && errors[0] + (errors.length > 1 ? ` (and ${counted(errors.length - 1, "more pod")})` : "")} />
+      <p class="quiet selection" role="status">
+        {remarks.filter(Boolean).join(" ") || undefined}
+      </p>
+      <Problem
+        text={task.error ?? (errors[0] && errors[0] + (errors.length > 1 ? ` (and ${counted(errors.length - 1, "more pod")})` : ""))}
+      />
       <pre class="console" ref={view} onScroll={onScroll} tabIndex={0} role="group" aria-label="Log">
         {shown.map(({ key, time, pod, text }) => (
           <div key={key}>

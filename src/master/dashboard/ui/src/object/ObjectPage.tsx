@@ -1,12 +1,16 @@
 // One object: its explanation, its facts and Events, and the tabs for YAML, logs and a shell.
 
+import type { ComponentChildren } from "preact";
+import { useRef } from "preact/hooks";
 import { Actions } from "../Actions";
 import { withQuery, type Condition, type KubeObject } from "../api";
 import { Cell } from "../cells";
+import { findDraft } from "../drafts";
 import { useList, usePoll, type Column } from "../live";
 import { age, Badge, Card, Events, Facts, lazy, ObjectLink, Problem, Prose, sentence, Table, type Tone } from "../parts";
 import { apiPath, byId, may, objectHref, resources, ROLLED_OUT, selectorText, WORKLOADS, type Resource } from "../resources";
 import { href, navigate, route } from "../router";
+import { withoutEscapes } from "../texts";
 import { Data } from "./Data";
 import { PodLogs, WorkloadLogs } from "./Logs";
 import { NodeCards } from "./Node";
@@ -31,6 +35,7 @@ const EXPLAINED = [
   "namespaces",
   "machines.kontiki.dev",
 ];
+const EVENTS_MAX = 30;
 const VERDICTS: Record<string, [string, Tone]> = {
   NoFault: ["", "good"],
   Waiting: ["Waiting", "warn"],
@@ -55,11 +60,14 @@ function Why({ resource, object: { metadata } }: { resource: Resource; object: K
     5000,
   );
   if (!data) return <Problem text={error?.message} />;
-  const [label, tone] = VERDICTS[data.verdict];
+  const [label, verdictTone] = VERDICTS[data.verdict];
+  // The checks of connections need this permission, and without it a healthy Service has no better verdict.
+  const tone = data.verdict === "Unknown" && !may("get", "pods", "proxy") ? "" : verdictTone;
+  const message = withoutEscapes(data.message);
   const apiVersion = (kind: string) => resources.value.find((r) => r.kind === kind)?.apiVersion;
   return (
     <section class={`health wide ${tone}`} aria-label="Explanation">
-      <p class="message">{label ? [<strong>{label}:</strong>, " ", data.message] : sentence(data.message)}</p>
+      <p class="message">{label ? [<strong>{label}:</strong>, " ", message] : sentence(message)}</p>
       {data.chain.length > 1 && (
         <ol class="chain">
           {data.chain.map((link) => (
@@ -69,7 +77,7 @@ function Why({ resource, object: { metadata } }: { resource: Resource; object: K
           ))}
         </ol>
       )}
-      {data.notes.length > 0 && <pre>{data.notes.join("\n")}</pre>}
+      {data.notes.length > 0 && <pre>{withoutEscapes(data.notes.join("\n"))}</pre>}
       {data.remedy && (
         <p>
           <strong>Remedy:</strong> <Prose text={data.remedy} />
@@ -82,7 +90,10 @@ function Why({ resource, object: { metadata } }: { resource: Resource; object: K
 function Summary({ resource, object }: { resource: Resource; object: KubeObject }) {
   const { metadata, spec, status } = object;
   const eventsPath = may("list", "events") ? apiPath(byId("events")!, metadata.namespace) : null;
-  const events = useList(eventsPath, { fieldSelector: `involvedObject.uid=${metadata.uid}` }).items;
+  // Kubelets refer to their Node by its name.
+  const ofObject =
+    resource.id === "nodes" ? `involvedObject.kind=Node,involvedObject.name=${metadata.name}` : `involvedObject.uid=${metadata.uid}`;
+  const events = useList(eventsPath, { fieldSelector: ofObject }).items;
   const selector =
     resource.id === "services"
       ? selectorText({ matchLabels: spec.selector })
@@ -92,16 +103,13 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
   const pods = { labels: selector, fields: resource.id === "nodes" ? `spec.nodeName=${metadata.name}` : "" };
   const table = useList(apiPath(resource, metadata.namespace), { fieldSelector: nameSelector(metadata.name) }, true);
   const isFact = ({ name, priority }: Column) => !priority && name !== "Name" && name !== "Age";
-  const cells = table.columns.flatMap((column, index) =>
+  const cells = table.columns.flatMap((column, index): [string, ComponentChildren][] =>
     isFact(column) && table.items[0] && table.items[0].cells[index] !== ""
       ? [[column.name, <Cell row={table.items[0]} columns={table.columns} index={index} />]]
       : [],
   );
   const facts = {
-    Namespace: metadata.namespace,
-    ...(Object.fromEntries(cells) as object),
     Created: `${age(metadata.creationTimestamp)} ago`,
-    Deleted: metadata.deletionTimestamp,
     Owner: metadata.ownerReferences?.map((owner) => <ObjectLink to={{ ...owner, namespace: metadata.namespace }} />),
     Node: resource.id === "pods" && spec.nodeName && <a href={objectHref("nodes", { name: spec.nodeName })}>{spec.nodeName}</a>,
     Address: resource.id === "pods" && status?.podIP,
@@ -132,7 +140,7 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
       {["configmaps", "secrets"].includes(resource.id) && <Data object={object} />}
       {resource.id === "nodes" && <NodeCards node={object} />}
       <Card title="Details" wide={!conditions.length}>
-        <Facts facts={facts} />
+        <Facts facts={[["Namespace", metadata.namespace], ...cells, ...Object.entries(facts)]} />
       </Card>
       {conditions.length > 0 && (
         <Card title="Conditions">
@@ -143,11 +151,23 @@ function Summary({ resource, object }: { resource: Resource; object: KubeObject 
       {resource.id === "pods" && <Mounts pod={object} />}
       {eventsPath && (
         <Card wide title="Events">
-          <Events events={events} count={30} />
+          <Events
+            events={events}
+            count={EVENTS_MAX}
+            all={href({ path: ["events"], query: { fields: ofObject, ns: metadata.namespace ?? "" } })}
+          />
         </Card>
       )}
     </div>
   );
+}
+
+function Deletion({ metadata: { deletionTimestamp, finalizers } }: KubeObject) {
+  return deletionTimestamp ? (
+    <p class="health warn" role="status">
+      It is being deleted{finalizers?.length ? `, and stays until controllers have removed its finalizers: ${finalizers.join(", ")}` : ""}.
+    </p>
+  ) : null;
 }
 
 export function ObjectPage({ resource, namespace, name }: { resource: Resource; namespace: string; name: string }) {
@@ -167,6 +187,10 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
     Settings: resource.id === "machines.kontiki.dev",
   };
   const { tab = "summary" } = route.value.query;
+  // A shell goes on behind the other tabs.
+  const hasTerminal = useRef(false);
+  hasTerminal.current ||= tab === "shell" && isPod;
+  const draftTitle = `the YAML of ${resource.kind} ${namespace && `${namespace}/`}${name}`;
   return (
     <>
       <div class="title">
@@ -183,6 +207,7 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
       <Problem text={error ?? (isLoaded && !object ? "It does not exist." : "")} />
       {object && (
         <>
+          <Deletion metadata={object.metadata} />
           <nav class="tabs" aria-label="Views">
             {Object.entries(tabs).map(
               ([title, isShown]) =>
@@ -194,13 +219,15 @@ export function ObjectPage({ resource, namespace, name }: { resource: Resource; 
             )}
           </nav>
           {tab === "summary" && <Summary resource={resource} object={object} />}
-          {tab === "yaml" && <YamlEditor object={object} mayWrite={may("patch", resource.id)} />}
           {tab === "logs" && isPod && <PodLogs pod={object} />}
           {tab === "logs" && isWorkload && <WorkloadLogs workload={object} />}
           {tab === "history" && tabs.History && <History resource={resource} workload={object} />}
           {tab === "settings" && tabs.Settings && <Settings machine={object} />}
-          {tab === "shell" && isPod && <Terminal pod={object} />}
+          {hasTerminal.current && <Terminal pod={object} isHidden={tab !== "shell"} />}
         </>
+      )}
+      {tab === "yaml" && (object || findDraft(draftTitle)) && (
+        <YamlEditor title={draftTitle} object={object} mayWrite={may("patch", resource.id)} />
       )}
       {(object ? tab === "changes" : isLoaded && !error) && <Changes namespace={namespace} kind={resource.id} name={name} />}
     </>

@@ -3,7 +3,7 @@
 import type { KubeObject } from "../api";
 import { useList } from "../live";
 import { isReady, owns, podState } from "../objects";
-import { Card, type Tone } from "../parts";
+import { Card, Cut, type Tone } from "../parts";
 import { listPath, objectHref, selectorText, type Resource } from "../resources";
 
 const BOXES_MAX = 8;
@@ -25,11 +25,13 @@ function selects(service: KubeObject, labels: Record<string, string> = {}) {
   return selector.length > 0 && selector.every(([key, value]) => labels[key] === value);
 }
 
-/** The names of the Services behind an Ingress or an HTTPRoute. */
-function backends({ spec }: KubeObject): string[] {
+/** The names of the Services of its own namespace behind an Ingress or an HTTPRoute. */
+function backends({ metadata, spec }: KubeObject): string[] {
+  const isOwnService = ({ group = "", kind = "Service", namespace = metadata.namespace }) =>
+    !group && kind === "Service" && namespace === metadata.namespace;
   const ofRule = (rule: any) => [
     ...(rule.http?.paths ?? []).map((p: any) => p.backend.service?.name),
-    ...(rule.backendRefs ?? []).map((r: any) => r.name),
+    ...(rule.backendRefs ?? []).filter(isOwnService).map((r: any) => r.name),
   ];
   return [spec.defaultBackend?.service?.name, ...(spec.rules ?? []).flatMap(ofRule)];
 }
@@ -91,7 +93,6 @@ export function Picture({ resource, workload }: { resource: Resource; workload: 
     [...useRoutes("ingresses.networking.k8s.io", "Ingress"), ...useRoutes("httproutes.gateway.networking.k8s.io", "HTTPRoute")],
   ];
   const columns = all.filter((boxes) => boxes.length).map((boxes) => boxes.slice(0, BOXES_MAX));
-  const hidden = all.flat().length - columns.flat().length;
   const height = Math.max(...columns.map((boxes) => boxes.length)) * (HEIGHT + GAP_Y);
   const x = (column: number) => 2 + column * (WIDTH + GAP_X);
   const middle = (column: number, row: number) => height / 2 + (row - (columns[column].length - 1) / 2) * (HEIGHT + GAP_Y);
@@ -121,7 +122,7 @@ export function Picture({ resource, workload }: { resource: Resource; workload: 
           )}
         </svg>
       </div>
-      {hidden > 0 && <p class="quiet">And {hidden} more.</p>}
+      <Cut shown={columns.flat().length} total={all.flat().length} />
     </Card>
   );
 }

@@ -5,7 +5,7 @@ import { useEffect, useState } from "preact/hooks";
 import { call, type KubeObject } from "../api";
 import { useList } from "../live";
 import { containerStatus, podState, qualifiedName } from "../objects";
-import { age, Badge, Card, ObjectLink, Table, toneOf } from "../parts";
+import { age, Card, Cut, ObjectLink, State, Table, toneOf } from "../parts";
 import { apiPath, byId, listPath, objectHref } from "../resources";
 import { href } from "../router";
 import { BoundedMeter, MEASURES, podBounds, quantity, sum, useUsage } from "../usage";
@@ -26,7 +26,7 @@ export function Containers({ pod }: { pod: KubeObject }) {
     return [
       name,
       wrapped(image),
-      text && <Badge tone={toneOf(text) || "warn"}>{text}</Badge>,
+      text && <State tone={toneOf(text) || "warn"}>{text}</State>,
       [restartCount, last && <small>{`${last.reason}, exit code ${last.exitCode}, ${age(last.finishedAt)} ago`}</small>],
       ...MEASURES.map(([measure]) => (
         <BoundedMeter
@@ -155,18 +155,17 @@ export function PodTable({ pods, namespace, labelSelector = "", fieldSelector = 
   const rows = shown.map((pod) => [
     <a href={objectHref("pods", pod.metadata)}>{pod.metadata.name}</a>,
     namespace ? pod.spec.nodeName : pod.metadata.namespace,
-    <Badge tone={toneOf(podState(pod))}>{podState(pod)}</Badge>,
+    <State tone={toneOf(podState(pod))}>{podState(pod)}</State>,
     sum((pod.status?.containerStatuses ?? []).map((c: any) => c.restartCount)),
     ...MEASURES.map(([measure]) => (
       <BoundedMeter measure={measure} used={usage.get(qualifiedName(pod))?.[measure]} {...podBounds(pod, measure)} />
     )),
   ]);
-  const all = (
-    <a href={href({ path: ["pods"], query: { labels: labelSelector, fields: fieldSelector, ns: namespace } })}>All {pods.length} pods</a>
-  );
+  const all = href({ path: ["pods"], query: { labels: labelSelector, fields: fieldSelector, ns: namespace } });
   return (
-    <Card wide title="Pods" action={pods.length > PODS_MAX && all}>
+    <Card wide title="Pods">
       <Table titles={["Name", namespace ? "Node" : "Namespace", "State", "Restarts", "CPU", "Memory"]} rows={rows} />
+      <Cut shown={rows.length} total={pods.length} all={all} />
       <p class="quiet">{problem}</p>
     </Card>
   );

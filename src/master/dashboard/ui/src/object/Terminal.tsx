@@ -5,12 +5,14 @@ import { Terminal as Xterm } from "@xterm/xterm";
 import "@xterm/xterm/css/xterm.css";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { token, type KubeObject } from "../api";
+import { useTask } from "../forms";
 import { containerStatus } from "../objects";
 import { Debug } from "./Debug";
 import { ContainerPicker, selectedContainer } from "./Logs";
 import { nonce, Problem } from "../parts";
 import { apiPath, byId, may } from "../resources";
-import { navigate } from "../router";
+import { guardWork, navigate } from "../router";
+import { shellWords } from "../texts";
 
 const [STDIN, STATUS, RESIZE] = [0, 3, 4];
 const SHELL = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
@@ -19,27 +21,27 @@ const SHELL = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/nu
 const createElement = document.createElement.bind(document);
 document.createElement = (name: string) => Object.assign(createElement(name), name === "style" && { nonce });
 
-/** Returns the function that ends it. */
-function connect(
-  element: HTMLElement,
-  { metadata, spec }: KubeObject,
-  container: string,
-  command: string,
-  onEnd: (problem: string) => void,
-) {
+/** What a click has asked for. An empty command is the default shell. */
+interface Request {
+  container: string;
+  command: string[];
+}
+
+/** Returns the function that ends it. `onEnd` gets an empty problem if the command has succeeded. */
+function connect(element: HTMLElement, { metadata, spec }: KubeObject, { container, command }: Request, onEnd: (problem: string) => void) {
   const terminal = new Xterm({ fontSize: 13, screenReaderMode: true, theme: { background: "#0d1117" } });
   const fit = new FitAddon();
   terminal.loadAddon(fit);
   terminal.open(element);
   // The shell of a debug container is its main process, so that `exit` ends the container.
-  const attaches = !command && spec.ephemeralContainers?.some((c: any) => c.name === container && c.stdin && c.tty);
+  const attaches = !command.length && spec.ephemeralContainers?.some((c: any) => c.name === container && c.stdin && c.tty);
   const subresource = attaches ? "attach" : "exec";
   const query = new URLSearchParams([
     ["container", container],
     ["stdin", "true"],
     ["stdout", "true"],
     ["tty", "true"],
-    ...(attaches ? [] : command ? command.split(/ +/) : SHELL).map((word) => ["command", word]),
+    ...(attaches ? [] : command.length ? command : SHELL).map((word) => ["command", word]),
   ]);
   const encodedToken = btoa(token.value!).replace(/=/g, "").replace(/\+/g, "-").replace(/\//g, "_");
   const socket = new WebSocket(
@@ -50,6 +52,7 @@ function connect(
   const write = (channel: number, text: string) =>
     socket.readyState === WebSocket.OPEN && socket.send(Uint8Array.from([channel, ...new TextEncoder().encode(text)]));
   const resize = () => {
+    if (element.hidden) return;
     fit.fit();
     write(RESIZE, JSON.stringify({ Width: terminal.cols, Height: terminal.rows }));
   };
@@ -66,11 +69,17 @@ function connect(
     if (bytes[0] !== STATUS) terminal.write(bytes.subarray(1));
     else if (bytes.length > 1) problem = JSON.parse(new TextDecoder().decode(bytes.subarray(1))).message ?? "";
   };
-  socket.onclose = () => onEnd(problem);
+  const release = guardWork(`The shell in ${metadata.name} would end.`);
+  socket.onclose = () => {
+    release();
+    terminal.options.disableStdin = true;
+    onEnd(problem);
+  };
   terminal.onData((text) => write(STDIN, text));
   const observer = new ResizeObserver(resize);
   observer.observe(element);
   return () => {
+    release();
     socket.onclose = null;
     socket.close();
     observer.disconnect();
@@ -78,45 +87,53 @@ function connect(
   };
 }
 
-export default function Terminal({ pod }: { pod: KubeObject }) {
+export default function Terminal({ pod, isHidden }: { pod: KubeObject; isHidden: boolean }) {
   const element = useRef<HTMLDivElement>(null);
-  const container = selectedContainer(pod);
+  const selected = selectedContainer(pod);
   // A link must not run anything in a container, so the shell opens at a click.
-  const [attempt, setAttempt] = useState(0);
+  const [request, setRequest] = useState<Request>();
   const [command, setCommand] = useState("");
-  const [problem, setProblem] = useState("");
+  const [end, setEnd] = useState<{ problem: string }>();
+  const container = request?.container ?? selected;
   const { state } = containerStatus(pod, container) ?? {};
-  const isDebug = pod.spec.ephemeralContainers?.some((c: any) => c.name === container);
+  const isEphemeral = (name: string) => pod.spec.ephemeralContainers?.some((c: any) => c.name === name);
+  const isDebug = isEphemeral(container);
   const isStarting = isDebug && !state?.running && !state?.terminated;
   const [added, setAdded] = useState("");
   // The pod of this page has a new container a moment after the request that adds it.
   useEffect(() => {
-    if (!added || !pod.spec.ephemeralContainers?.some((c: any) => c.name === added)) return;
+    if (!isEphemeral(added)) return;
     navigate({ query: { container: added } }, true);
     setAdded("");
     setCommand("");
-    setAttempt(attempt + 1);
+    setRequest({ container: added, command: [] });
   }, [added, pod]);
   useEffect(() => {
-    setProblem("");
-    return attempt && !isStarting ? connect(element.current!, pod, container, command.trim(), setProblem) : undefined;
-  }, [container, attempt, isStarting]);
+    setEnd(undefined);
+    return request && !isStarting ? connect(element.current!, pod, request, (problem) => setEnd({ problem })) : undefined;
+  }, [request, isStarting]);
+  const task = useTask();
   const mayDebug = may("patch", "pods", "ephemeralcontainers");
+  const problem = end?.problem ?? "";
   const hint = mayDebug && !isDebug && /not found|no such file|has to run/.test(problem) ? "\nA debug container brings its own shell." : "";
-  return (
+  const hasEnded = isDebug && state?.terminated;
+  const controls = (
     <>
       <div class="title">
-        <ContainerPicker pod={pod} />
-        <input
-          aria-label="Command"
-          placeholder="bash, else sh"
-          value={command}
-          onInput={(event) => setCommand(event.currentTarget.value)}
-        />
-        <button class="primary" onClick={() => setAttempt(attempt + 1)}>
-          {attempt ? "New shell" : "Open a shell"}
-        </button>
-        {mayDebug && <Debug pod={pod} container={container} onAdded={setAdded} />}
+        <form class="inline" onSubmit={task.onSubmit(async () => setRequest({ container: selected, command: shellWords(command) }))}>
+          <ContainerPicker pod={pod} />
+          <input
+            aria-label="Command"
+            placeholder="bash, else sh"
+            value={command}
+            onInput={(event) => setCommand(event.currentTarget.value)}
+          />
+          <button class="primary">{request ? "New shell" : "Open a shell"}</button>
+        </form>
+        {mayDebug && <Debug pod={pod} container={selected} onAdded={setAdded} />}
+        <span class="quiet" role="status">
+          {end ? !problem && !hasEnded && "The shell has ended." : container !== selected && `This shell is in ${container}.`}
+        </span>
       </div>
       {isStarting && (
         <p class="health warn" role="status">
@@ -124,13 +141,14 @@ export default function Terminal({ pod }: { pod: KubeObject }) {
         </p>
       )}
       <Problem
-        text={
-          isDebug && state?.terminated
-            ? `${container} has ended, and cannot start again. ${state.terminated.message ?? ""}`
-            : problem + hint
-        }
+        text={task.error ?? (hasEnded ? `${container} has ended, and cannot start again. ${hasEnded.message ?? ""}` : problem + hint)}
       />
-      <div class="console" ref={element} />
+    </>
+  );
+  return (
+    <>
+      {!isHidden && controls}
+      <div class="console" ref={element} hidden={isHidden} />
     </>
   );
 }

@@ -3,11 +3,12 @@
 import { useState } from "preact/hooks";
 import type { KubeObject } from "../api";
 import { Code } from "../Code";
+import { useDraft } from "../drafts";
 import { editable, update, write } from "../manifests";
 import { isEqual } from "../mergePatch";
 import { Problem } from "../parts";
 import { apiPath, byKind, objectHref } from "../resources";
-import { namespace } from "../router";
+import { namespace, route } from "../router";
 import { withEncodedTexts } from "../secrets";
 import { parseDocuments, toYaml } from "../yaml";
 
@@ -15,7 +16,8 @@ interface Change {
   before: string;
   after: string;
   notices: string[];
-  save: () => Promise<unknown>;
+  /** Returns the address of the object's page. */
+  save: () => Promise<string>;
 }
 
 /** `original` is the text that the editor has begun with. */
@@ -33,18 +35,37 @@ async function preview(text: string, original: string): Promise<Change> {
   const path = apiPath({ ...resource, apiVersion: body.apiVersion }, target.namespace, isUpdate ? target.name : "");
   const send = (isDryRun: boolean) => (isUpdate ? update(path, base, body, isDryRun) : write(path, "POST", "json", body, isDryRun));
   const { before, after, notices } = await send(true);
-  const save = () => send(false).then(() => (location.hash = objectHref(resource.id, target)));
+  const save = () => send(false).then(() => objectHref(resource.id, target));
   return { before: before ? editable(before) : "", after: editable(after), notices, save };
 }
 
-export default function YamlEditor({ object, mayWrite }: { object: KubeObject; mayWrite: boolean }) {
-  const [original] = useState(() => editable(object));
-  const [text, setText] = useState(original);
+interface EditorProps {
+  /** Of its draft. */
+  title: string;
+  /** A draft outlives its object. */
+  object?: KubeObject;
+  mayWrite: boolean;
+}
+
+export default function YamlEditor({ title, object, mayWrite }: EditorProps) {
+  const [draft, setDraft] = useDraft<{ original: string; text: string }>(title, { path: route.value.path, query: { tab: "yaml" } });
+  // Until the first edit, the text follows the object.
+  const current = object ? editable(object) : "";
+  const { original, text } = draft ?? { original: current, text: current };
+  const setText = (changed: string) => setDraft(changed === original ? undefined : { original, text: changed });
   const [change, setChange] = useState<Change>();
   const [error, setError] = useState<Error>();
   const review = () => {
     setError(undefined);
     preview(text, original).then(setChange, setError);
+  };
+  const discard = () => {
+    setError(undefined);
+    setDraft(undefined);
+  };
+  const finish = (address: string) => {
+    discard();
+    location.hash = address;
   };
   return (
     <>
@@ -52,7 +73,7 @@ export default function YamlEditor({ object, mayWrite }: { object: KubeObject; m
         {change ? (
           <>
             <button onClick={() => setChange(undefined)}>Back to the editor</button>
-            <button class="primary" disabled={change.before === change.after} onClick={() => change.save().catch(setError)}>
+            <button class="primary" disabled={change.before === change.after} onClick={() => change.save().then(finish, setError)}>
               Apply
             </button>
             {change.before === change.after && <span role="status">Nothing would change.</span>}
@@ -62,7 +83,11 @@ export default function YamlEditor({ object, mayWrite }: { object: KubeObject; m
             Review changes
           </button>
         )}
-        {object.kind === "Secret" && !change && (
+        {draft && !change && <button onClick={discard}>Discard</button>}
+        {draft && object && current !== original && (
+          <span role="status">The object has changed since you began. The review shows the result.</span>
+        )}
+        {object?.kind === "Secret" && !change && (
           <span class="quiet">Values under stringData are plain text, and those under data base64.</span>
         )}
       </div>
@@ -70,8 +95,12 @@ export default function YamlEditor({ object, mayWrite }: { object: KubeObject; m
         <p class="health warn">{notice}</p>
       ))}
       <Problem text={error?.message} />
-      {change ? <Code key={change} text={change.after} original={change.before} /> : <Code key="editor" text={text} onChange={setText} />}
-      {object.status && !change && (
+      {change ? (
+        <Code key={change} text={change.after} original={change.before} />
+      ) : (
+        <Code key="editor" text={text} onChange={mayWrite ? setText : undefined} />
+      )}
+      {object?.status && !change && (
         <details>
           <summary>Status</summary>
           <pre>{toYaml(object.status)}</pre>
