@@ -97,6 +97,7 @@ pub struct Observed {
     pub other_versions: Vec<String>,
     pub profile: String,
     pub options: Settings,
+    pub local_options: Settings,
     pub is_on_trial: bool,
     pub has_seen_awaited_user: bool,
     pub failure: Option<AssignmentFailure>,

@@ -89,7 +89,7 @@ impl fmt::Display for UndoReason {
                 f,
                 "the new release crashed {crashes} times; its log has the last lines"
             ),
-            Self::Stopped { error } => write!(f, "the node has stopped: {error}"),
+            Self::Stopped { error } => write!(f, "Kontiki failed with the change: {error}"),
             Self::TimedOut { seconds, problem } => {
                 write!(f, "it was not healthy within {seconds} s: {problem}")
             }

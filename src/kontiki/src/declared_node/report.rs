@@ -12,6 +12,7 @@ use kontiki_cli::raw;
 use kontiki_client::RestClient;
 use kontiki_cluster::checks::{CheckFailure, HealthReport};
 use kontiki_cluster::{BackupReport, MachineCertificate, Observed, Profile, SeenClient};
+use kontiki_config::Scope;
 use kontiki_installation::{config, host_facts};
 use kontiki_kubelet::config::Diagnostics;
 use kontiki_operator::RecordStore;
@@ -235,6 +236,12 @@ impl RunningNode for ReportingNode {
 
     fn describe(&self, report: &mut Observed, last: Option<&Observed>) {
         let node = &self.0;
+        for (setting, value) in node.local.merged().iter() {
+            if matches!(setting.scope, Scope::Machine | Scope::OneMachine) {
+                let shown = setting.shown(value);
+                report.local_options.set_value(setting, Some(shown));
+            }
+        }
         let certificate = |file: &&str| {
             let text = files::read(&node.config.dirs().pki().join(file)).ok()??;
             Some(MachineCertificate {

@@ -35,8 +35,9 @@ pub fn quorum_problem(members: &[MemberStatus]) -> Option<String> {
             return format!("there is no quorum: {problem}");
         }
         format!(
-            "there is no quorum: this master reaches {answering} of {all} voters. Pods and Services go on, but nothing can change. \
-             Start or reconnect {}. Only if they are lost for good, stop the remaining masters and run `kontiki recover` on one \
+            "there is no quorum: this master reaches {answering} of {all} voters. Pods and Services go on, but this master can change nothing. \
+             If it is only cut off, use another master. Start or reconnect {}. \
+             Only if they are lost for good, stop the remaining masters and run `kontiki recover` on one \
              (on the node image, `kontiki machine recover`)",
             silent.join(", ")
         )
