@@ -70,6 +70,8 @@ await runAll({
     await see(card(alone, "Control plane"), "not reached");
     assert.doesNotMatch(await alone.locator("main").innerText(), /unhealthy|nothing can change/);
     await inspect(alone, "cut-off");
+    await go(alone, "/backups");
+    await see(alone, "/etc/kontiki/pki/recovery.key");
     await go(alone, "/machines.kontiki.dev");
     await see(row(alone, "worker-1"), "was Ready");
     await inspect(alone, "cut-off-machines");

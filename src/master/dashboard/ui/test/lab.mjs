@@ -7,7 +7,9 @@ import { execFile } from "node:child_process";
 import fs from "node:fs";
 import os from "node:os";
 import axe from "axe-core";
-import { chromium, firefox } from "playwright-core";
+import { chromium } from "playwright-core";
+// Later releases of Playwright send a command that no released Firefox knows.
+import { firefox } from "playwright-for-firefox";
 
 export const dir = fs.mkdtempSync(`${os.tmpdir()}/kontiki-dashboard-`);
 process.on("exit", () => fs.rmSync(dir, { recursive: true }));
@@ -23,9 +25,15 @@ export const kontiki = (line, input) => run(process.env.KONTIKI, line, input);
 export const kubectl = (line, input) => run("kubectl", `--cache-dir=${dir}/cache ${line}`, input);
 
 const TIMEOUT_MS = 60000;
+const FIREFOX_DOWNLOADS = fs.mkdtempSync(`${dir}/downloads-`);
 const isFirefox = process.env.TEST_BROWSER === "firefox";
 const browser = await (isFirefox
-  ? firefox.launch({ channel: "moz-firefox", executablePath: "/usr/bin/firefox-esr", firefoxUserPrefs: { "network.proxy.type": 0 } })
+  ? firefox.launch({
+      channel: "moz-firefox",
+      downloadsPath: FIREFOX_DOWNLOADS,
+      executablePath: "/usr/bin/firefox-esr",
+      firefoxUserPrefs: { "network.proxy.type": 0 },
+    })
   : chromium.launch({
       executablePath: "/usr/bin/chromium",
       args: ["--no-proxy-server", "--ignore-certificate-errors"],
@@ -60,8 +68,19 @@ export async function confirm(page, name, inDialog = async () => {}) {
 export const card = (page, title) => page.locator(".card").filter({ has: page.getByRole("heading", { name: title, exact: true }) });
 export const row = (scope, text) => scope.getByRole("row").filter({ hasText: text });
 
+/** Firefox saves a download that the page has made itself, and does not report it. */
+async function downloadedInFirefox(action) {
+  const files = () => fs.readdirSync(FIREFOX_DOWNLOADS).map((name) => `${FIREFOX_DOWNLOADS}/${name}`);
+  const before = files();
+  const isComplete = (path) => !before.includes(path) && !path.endsWith(".part") && fs.statSync(path).size > 0;
+  await action();
+  await until("the file is saved", () => files().some(isComplete));
+  return files().find(isComplete);
+}
+
 /** Saves the file that an action downloads, and returns its path. */
 export async function downloaded(page, action) {
+  if (isFirefox) return downloadedInFirefox(action);
   const [download] = await Promise.all([page.waitForEvent("download"), action()]);
   const path = `${dir}/${download.suggestedFilename()}`;
   await download.saveAs(path);
@@ -88,7 +107,8 @@ export async function until(what, condition, timeoutMs = TIMEOUT_MS) {
 export async function inspect(page, name) {
   if (!(await page.evaluate("'axe' in window"))) await page.evaluate(axe.source);
   for (const colorScheme of ["dark", "light"]) {
-    await page.emulateMedia({ colorScheme });
+    if (isFirefox) await page.evaluate((theme) => (document.documentElement.dataset.theme = theme), colorScheme);
+    else await page.emulateMedia({ colorScheme });
     if (process.env.SCREENSHOTS) await page.screenshot({ path: `${process.env.SCREENSHOTS}/${name}-${colorScheme}.png` });
     const rules = colorScheme === "dark" ? { runOnly: ["color-contrast"] } : {};
     const { violations } = await page.evaluate(`axe.run(${JSON.stringify({ preload: false, resultTypes: ["violations"], ...rules })})`);

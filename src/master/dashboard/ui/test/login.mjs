@@ -25,7 +25,7 @@ async function startIssuer() {
     claims: { openid: ["sub"], groups: ["groups"] },
     conformIdTokenClaims: false,
     findAccount: (_, sub) => ({ accountId: sub, claims: () => ({ sub, groups: ["readers"] }) }),
-    ttl: { IdToken: () => tokenSeconds },
+    ttl: { AccessToken: 600, Grant: 600, Interaction: 600, Session: 600, IdToken: () => tokenSeconds },
   });
   https.createServer({ key, cert }, provider.callback()).listen(9443).unref();
   return cert;
@@ -42,6 +42,8 @@ async function fillForm(page) {
 
 async function setClock(offset) {
   await kontiki(`lab set-clock master-1 --offset ${offset}`);
+  // The timers of a running master do not follow its clock.
+  await kontiki("lab restart master-1");
   await until("the master answers", () => kubectl("get --raw /readyz").catch(() => false));
 }
 
@@ -93,6 +95,7 @@ await runAll({
           requestAnimationFrame(() => localStorage.setItem("shown", JSON.stringify({ persisted, text: document.body.innerText }))),
         ),
       );
+    await page.locator(".user").waitFor();
     await page.reload();
     await show();
     const other = await page.context().newPage();
@@ -104,7 +107,7 @@ await runAll({
     await page.evaluate(() => void setTimeout(() => history.back()));
     const shown = async () => JSON.parse(await other.evaluate(() => localStorage.getItem("shown")));
     await until("the page is back", shown);
-    console.log(await shown());
+    assert.ok((await shown()).persisted, "it comes from the back/forward cache");
     assert.doesNotMatch((await shown()).text, /island|treasure/);
     await page.context().close();
   },
@@ -116,7 +119,6 @@ await runAll({
     await page.keyboard.insertText("# before the night");
     const link = await kontiki("dashboard --no-browser");
     await setClock("16m");
-    await kubectl("create configmap later");
     const late = await open(link);
     await see(late, "this link was used, or has expired");
     await late.close();

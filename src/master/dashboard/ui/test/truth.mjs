@@ -125,6 +125,8 @@ await runAll({
     await page.getByRole("link", { name: "crate-0" }).click();
     await see(card(page, "Details"), "dock 4");
     await see(card(page, "Details"), "night shift");
+    await go(page, "/ingresses.networking.k8s.io/shop/storefront");
+    await see(card(page, "Details"), "192.0.2.");
   },
 
   async "a deletion that a finalizer holds is shown"() {

@@ -17,6 +17,7 @@ async function start() {
   await page.getByLabel("Version", { exact: true }).fill("9.0.0");
   await press(page, "Check");
   await see(page.getByRole("list", { name: "Steps" }), `worker-1: ${first} to 9.0.0`);
+  await see(page, /keys of other machines are checked when they download it|All machines have 9\.0\.0/);
   await inspect(page, "upgrade-plan");
   await confirm(page, "Start the upgrade", () => inspect(page, "upgrade-confirm"));
 }

@@ -83,6 +83,9 @@ await runAll({
     await see(cells("Pods").nth(5), status.capacity.pods);
     await see(card(page, "Pods"), /MiB\s*[5-7]\d%/);
     await inspect(page, "node");
+    await press(page, "Drain");
+    await see(page.getByRole("dialog"), /These wait for their local volumes.*orders\/api-/);
+    await press(page, "Cancel");
   },
 
   async "the log of a Deployment has all its pods, also a new one"() {
