@@ -208,7 +208,10 @@ await runAll({
   async "a master joins, which ends its token"() {
     await go(page, "/");
     await follow("Add a master");
+    await see(page, "Join tokens");
+    assert.equal(await page.getByRole("group", { name: "Join command" }).count(), 0, "the worker's command is not offered");
     const command = await createCommand();
+    assert.match(command, /--server/);
     await see(page, "Waiting for a machine");
     await inspect(page, "add-machine");
     const directories = ["data", "config", "run"].flatMap((name) => [`--${name}-dir`, `${dir}/${name}`]);

@@ -27,8 +27,8 @@ const PERMISSIONS: Permission[] = [
   ...["create", "list", "delete"].map((verb): Permission => [verb, "secrets", { namespace: "kube-system" }]),
 ];
 
-/** The tab keeps the last invitation under this key, so that it outlives a reload. */
-const INVITATION_KEY = "invitation";
+/** The tab keeps the last invitation, so that it outlives a reload. A link that asks for a master must not find a worker's. */
+const invitationKey = () => `invitation:${route.value.query.role ?? ""}`;
 
 /** It has no credential: the secret half of the token is only in its Secret. */
 interface Invitation {
@@ -73,7 +73,7 @@ async function invite({ role, hours, address, site }: Record<string, string>, pi
     [`--discovery-token-ca-cert-hash ${pin}`, ...(site ? [`--node-site ${site}`] : [])],
   ];
   const invitation = { id, words, created: metadata.creationTimestamp!, expires, isForMaster: group === MASTER_GROUP };
-  sessionStorage.setItem(INVITATION_KEY, JSON.stringify(invitation));
+  sessionStorage.setItem(invitationKey(), JSON.stringify(invitation));
   return invitation;
 }
 
@@ -200,7 +200,7 @@ function Tokens({ secrets }: { secrets: KubeObject[] }) {
 
 function Steps() {
   const config = useConfig();
-  const [invitation, setInvitation] = useState<Invitation | null>(() => JSON.parse(sessionStorage.getItem(INVITATION_KEY) ?? "null"));
+  const [invitation, setInvitation] = useState<Invitation | null>(() => JSON.parse(sessionStorage.getItem(invitationKey()) ?? "null"));
   const { items: secrets, isLoaded } = useList(SECRETS_PATH, { fieldSelector: `type=${SECRET_TYPE}` });
   const secret = secrets.find(({ metadata }) => metadata.name === `bootstrap-token-${invitation?.id}`);
   // The list has a new token a moment after its creation.
@@ -214,7 +214,7 @@ function Steps() {
     <div class="cards">
       <Form pin={config.status.ca.pin} onInvited={setInvitation} />
       {invitation && (
-        <Card wide title="2. Run this on the new machine, as root">
+        <Card wide title={`2. Run this on the new ${invitation.isForMaster ? "master" : "worker"}, as root`}>
           {isValid ? (
             command && <Command label="Join command" text={command} />
           ) : (
