@@ -74,7 +74,7 @@ build-image-tool: release
 test: preflight-test build-programs ## Runs the tests that need neither a virtual machine nor a release build, and boots the node image once
 	@cargo xtask test
 
-test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,podprograms,host,pages,kernel,lifecycle,volumes,takeover,soak,image,arm64,container,package,terraform] [RESUME=1]
+test-all: preflight-test-all build-programs ## Also runs the others: make test-all [ONLY=doc,podprograms,host,pages,dashboard,kernel,lifecycle,volumes,takeover,soak,image,arm64,container,package,terraform] [RESUME=1]
 	@cargo xtask test-all '$(ONLY)' $(if $(filter-out 0,$(RESUME)),--resume)
 
 # Tests of virtual machines read cargo's lists of the programs' sources, which only `cargo build` writes.

@@ -1,9 +1,10 @@
-//! Runs the scripts of `src/master/dashboard/ui/test`, which drive Chromium, against a lab.
+//! Runs the scripts of `src/master/dashboard/ui/test`, which drive a browser, against a lab.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use kontiki_host::testing::NetworkNamespace;
 
 use crate::lab::TestLab;
 use crate::lifecycle::Administrator;
@@ -28,7 +29,19 @@ pub fn start_lab(program: &Path, masters: usize) -> Result<TestLab> {
 /// # Errors
 /// It fails; it has printed why.
 pub fn run(lab: &TestLab, file: &str) -> Result<()> {
-    let machine = lab.connect_outside_machine()?;
+    run_on(lab, &lab.connect_outside_machine()?, file, &[])
+}
+
+/// As [`run`], on a machine that is connected already, and with further environment variables.
+///
+/// # Errors
+/// It fails; it has printed why.
+pub fn run_on(
+    lab: &TestLab,
+    machine: &NetworkNamespace,
+    file: &str,
+    environment: &[(&str, &str)],
+) -> Result<()> {
     let admin = Administrator::new(lab)?;
     admin.kontiki(&format!("image push {}", xtask::artefacts::web_image()?))?;
     let server = regex::Regex::new(r"https://[\d.:]+")?;
@@ -47,6 +60,7 @@ pub fn run(lab: &TestLab, file: &str) -> Result<()> {
         .env("KONTIKI", lab.program())
         .env("KONTIKI_LAB_DIR", lab.path())
         .envs([("no_proxy", "*"), ("NO_PROXY", "*")])
+        .envs(environment.iter().copied())
         .status()?;
     ensure!(status.success(), "{file} has failed");
     Ok(())

@@ -1,9 +1,9 @@
 //! Backups, moves and standbys of local volumes, on a lab.
 
 // A server of S3, and restic as the reader of its repositories.
-mod bucket;
+pub(crate) mod bucket;
 // A client of PostgreSQL that records which rows are acknowledged.
-mod client;
+pub(crate) mod client;
 // The short test, for `make test`.
 mod counter;
 // Files with all that a copy has to keep.

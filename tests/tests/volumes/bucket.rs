@@ -10,9 +10,9 @@ use kontiki_tests::process::KillOnDrop;
 use kontiki_tests::wait;
 use xtask::process::Run;
 
-pub(super) const ENDPOINT: &str = "http://192.0.2.9:8333";
-pub(super) const DESTINATION: &str = "s3://backups/prod";
-pub(super) const CREDENTIALS: [(&str, &str); 2] = [
+pub(crate) const ENDPOINT: &str = "http://192.0.2.9:8333";
+pub(crate) const DESTINATION: &str = "s3://backups/prod";
+pub(crate) const CREDENTIALS: [(&str, &str); 2] = [
     ("AWS_ACCESS_KEY_ID", "id"),
     ("AWS_SECRET_ACCESS_KEY", "secret"),
 ];
@@ -26,7 +26,7 @@ const VOLUME_SERVER: &str = "server -dir=. -ip=192.0.2.9 -master.volumeSizeLimit
 const S3_SERVER: &str = "filer -defaultStoreDir=. -ip=192.0.2.9 -master=192.0.2.9:9333.19333 \
     -s3 -s3.config=s3.json";
 
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     _servers: [KillOnDrop; 2],
     network: String,
     dir: tempfile::TempDir,
@@ -43,7 +43,7 @@ fn command_in(network: &str, program: impl Into<PathBuf>, arguments: &str) -> Co
 }
 
 impl Bucket {
-    pub(super) fn start(machine: &NetworkNamespace) -> Result<Bucket> {
+    pub(crate) fn start(machine: &NetworkNamespace) -> Result<Bucket> {
         let (dir, network) = (tempfile::tempdir()?, machine.path());
         std::fs::write(dir.path().join("s3.json"), IDENTITIES)?;
         let weed = xtask::artefacts::seaweedfs()?.join("bin/weed");

@@ -12,15 +12,17 @@ use xtask::process::{Run, command, find_program};
 
 use crate::nextest;
 
-const PARTS: [&str; 13] = [
+const PARTS: [&str; 15] = [
     "doc",
     "podprograms",
     "host",
     "pages",
+    "dashboard",
     "kernel",
     "lifecycle",
     "volumes",
     "takeover",
+    "soak",
     "image",
     "arm64",
     "container",
@@ -138,6 +140,11 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
     }
     let binary = match part {
         "host" | "pages" | "kernel" => None,
+        "dashboard" => {
+            command("tests/scripts/setup", "firefox-esr:firefox-esr").run()?;
+            xtask::artefacts::seaweedfs()?;
+            None
+        }
         "arm64" => {
             let emulator = "qemu-system-aarch64:qemu-system-arm aavmf:qemu-efi-aarch64";
             command("tests/scripts/setup", "").arg(emulator).run()?;
@@ -160,6 +167,10 @@ fn run_part(part: &str, tests: &[&String], results: &mut Results) -> Result<()> 
             xtask::artefacts::postgresql_image()?;
             xtask::artefacts::kubernetes()?;
             xtask::artefacts::kine()?;
+            Some(build_release()?)
+        }
+        "soak" => {
+            xtask::artefacts::postgresql_image()?;
             Some(build_release()?)
         }
         // Older distributions need the binary of a release, which asks for an older glibc.
