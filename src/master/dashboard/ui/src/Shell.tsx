@@ -85,7 +85,10 @@ function NamespacePicker() {
   const names = items.map((item) => item.metadata.name);
   const onChange = (event: Event) => {
     const [id] = route.value.path;
-    navigate({ path: id ? [id] : [], query: { ns: (event.target as HTMLInputElement).value.trim() } });
+    const field = event.target as HTMLInputElement;
+    navigate({ path: id ? [id] : [], query: { ns: field.value.trim() } });
+    // The user may have chosen to stay on the page.
+    field.value = namespace();
   };
   if (!may("list", "namespaces")) return <input aria-label="Namespace" placeholder="Namespace" value={namespace()} onChange={onChange} />;
   return (

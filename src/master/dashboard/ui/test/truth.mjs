@@ -223,6 +223,9 @@ await runAll({
     await page.getByRole("link", { name: "Summary" }).click();
     await see(page, "Containers");
     assert.match(await answer(false, () => page.getByRole("link", { name: "Services" }).click()), /The shell in talker would end/);
+    const picker = page.getByLabel("Namespace", { exact: true });
+    await answer(false, () => picker.selectOption("default"));
+    assert.equal(await picker.inputValue(), "");
     await page.getByRole("link", { name: "Shell" }).click();
     await page.locator(".xterm").click();
     await page.keyboard.type("echo is-$kept; exit\n");
