@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use kontiki_base::Tasks;
 use kontiki_config::GatewayMode;
 use kontiki_gateway::config::{ConfigUpdate, ListenerProtocol, SocketPort};
-use kontiki_gateway::observations::IngressProblems;
+use kontiki_gateway::observations::ObservedProblems;
 use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::{ConfigReceiver, Gateway, GatewayOptions, GatewayProxy, GatewayProxyOptions};
 use kontiki_installation::KontikiConfig;
@@ -31,7 +31,7 @@ pub(super) struct AppliedPorts {
 
 /// `None` until the proxy has a configuration.
 pub(super) type GatewayPorts = Arc<Mutex<Option<AppliedPorts>>>;
-pub(super) type GatewayProblems = Arc<Mutex<IngressProblems>>;
+pub(super) type GatewayProblems = Arc<Mutex<ObservedProblems>>;
 
 /// Records the ports of a proxy for the node's health checks, and the problems for `kontiki why`.
 struct RecordingProxy(GatewayProxy, GatewayPorts, GatewayProblems);
@@ -50,12 +50,12 @@ impl ConfigReceiver for RecordingProxy {
         unbound
     }
 
-    fn set_problems(&self, problems: IngressProblems) {
+    fn set_problems(&self, problems: ObservedProblems) {
         let mut all = self.2.lock();
-        for (ingress, problems) in problems {
+        for (source, problems) in problems {
             match problems.is_empty() {
-                true => all.remove(&ingress),
-                false => all.insert(ingress, problems),
+                true => all.remove(&source),
+                false => all.insert(source, problems),
             };
         }
     }

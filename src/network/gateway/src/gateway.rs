@@ -12,7 +12,7 @@ use kontiki_reconcile::{Api, Client, EventRecorder, NodeField, NodePatcher, Obje
 
 use crate::certificates;
 use crate::config::{ConfigUpdate, GatewayConfig, SocketPort};
-use crate::observations::{IngressProblems, ObservedProblem};
+use crate::observations::{ObservedProblem, ObservedProblems};
 use crate::plan::PlanOptions;
 use crate::plan_updater::{PlanObserver, PlanUpdate, PlanUpdater};
 
@@ -36,8 +36,8 @@ pub trait ConfigReceiver: Send + Sync + 'static {
     /// Serves this configuration from now on. Returns the ports that cannot be bound.
     async fn apply(&self, update: ConfigUpdate) -> BTreeSet<SocketPort>;
 
-    /// Takes the problems that some Ingresses have now, which may be none.
-    fn set_problems(&self, _problems: IngressProblems) {}
+    /// Takes the problems that some Ingresses and routes have now, which may be none.
+    fn set_problems(&self, _problems: ObservedProblems) {}
 }
 
 /// The gateway of a node.
@@ -112,13 +112,21 @@ struct NodeObserver {
 #[async_trait]
 impl PlanObserver for NodeObserver {
     async fn observe(&mut self, update: PlanUpdate<'_>) {
-        let problems = update.touched.ingresses.iter().map(|name| {
-            let problems = update.plan.problems(name, update.objects).into_iter();
-            let problems = problems.map(|problem| ObservedProblem {
+        let (plan, touched) = (update.plan, &update.touched);
+        let of_ingresses = (touched.ingresses.iter()).map(|name| {
+            (
+                format!("Ingress {name}"),
+                plan.problems(name, update.objects),
+            )
+        });
+        let of_routes = (touched.routes.iter())
+            .map(|id| (format!("{} {}", id.0.name(), id.1), plan.route_problems(id)));
+        let problems = of_ingresses.chain(of_routes).map(|(source, problems)| {
+            let problems = problems.into_iter().map(|problem| ObservedProblem {
                 reason: problem.reason.to_owned(),
                 message: problem.message,
             });
-            (format!("Ingress {name}"), problems.collect())
+            (source, problems.collect())
         });
         self.proxy.set_problems(problems.collect());
         if !update.may_change_proxy_config && self.is_applied && self.unbound_ports.is_empty() {

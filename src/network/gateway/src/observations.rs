@@ -16,7 +16,7 @@ pub struct Observations {
     pub responses: Vec<ObservedResponse>,
     /// The last requests that have matched no route at all.
     pub unmatched: Vec<UnmatchedRequest>,
-    /// What is wrong with an Ingress now. Its Events also tell of earlier states.
+    /// What is wrong with it now. Its Events also tell of earlier states.
     #[serde(default)]
     pub problems: Vec<ObservedProblem>,
     /// The traffic to its backends in the last half hour, the newest first.
@@ -65,7 +65,10 @@ impl TrafficSlot {
     }
 }
 
-/// A part of an Ingress that has no effect.
+/// The reason of a problem if another object gets the requests for a path.
+pub const CONFLICT_REASON: &str = "Conflict";
+
+/// A part of an Ingress or a route that has no effect.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ObservedProblem {
     /// The reason of its Event.
@@ -74,8 +77,8 @@ pub struct ObservedProblem {
     pub message: String,
 }
 
-/// The problems of Ingresses, by the result of [`Observations::source_in`].
-pub type IngressProblems = BTreeMap<String, Vec<ObservedProblem>>;
+/// The problems of Ingresses and routes, by the result of [`Observations::source_in`].
+pub type ObservedProblems = BTreeMap<String, Vec<ObservedProblem>>;
 
 /// A response to a request that has matched a route.
 #[derive(Debug, Serialize, Deserialize)]

@@ -76,7 +76,7 @@ pub struct PlanOptions {
 #[derive(Debug, Default, PartialEq)]
 struct HostProblems {
     of_ingresses: BTreeMap<ObjectName, Vec<Problem>>,
-    of_routes: BTreeMap<RouteId, Problem>,
+    of_routes: BTreeMap<RouteId, Vec<Problem>>,
 }
 
 fn created_at(metadata: &ObjectMeta) -> &str {
@@ -211,7 +211,7 @@ impl GatewayPlan {
         out
     }
 
-    /// Why a route, or one of its hostnames, is not served.
+    /// Why a route, or one of its hostnames or paths, is not served.
     pub fn route_problems(&self, id: &RouteId) -> Vec<Problem> {
         let Some(route) = self.gateway_api_state.routes().get(id) else {
             return Vec::new();
@@ -220,7 +220,9 @@ impl GatewayPlan {
             .attachments
             .iter()
             .filter_map(|a| self.host_problems.get(&a.hostname));
-        let of_hosts = hosts.filter_map(|problems| problems.of_routes.get(id));
+        let of_hosts = hosts
+            .filter_map(|problems| problems.of_routes.get(id))
+            .flatten();
         let mut out: Vec<Problem> = route
             .problem
             .iter()

@@ -5,8 +5,10 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use crate::change::RouteId;
 use crate::config::{HttpRoute, PathMatch, RequestMatch};
 use crate::views::ObjectName;
+use crate::views::gateway_api::RouteKind;
 
 /// The sort key of a route: if two routes match a request, the smaller key wins. The order follows
 /// the Gateway API, which is compatible with Ingresses: exact paths, then longer paths, then more
@@ -32,7 +34,7 @@ pub enum RouteOrigin {
     /// An Ingress.
     Ingress,
     /// A route of the Gateway API.
-    GatewayApi,
+    GatewayApi(RouteKind),
 }
 
 impl Precedence {
@@ -70,6 +72,14 @@ impl Precedence {
     /// The object that the route is from.
     pub fn object(&self) -> &ObjectName {
         &self.object
+    }
+
+    /// That object, if it is of the Gateway API.
+    pub(crate) fn route(&self) -> Option<RouteId> {
+        match self.origin {
+            RouteOrigin::Ingress => None,
+            RouteOrigin::GatewayApi(kind) => Some((kind, self.object.clone())),
+        }
     }
 
     /// The precedence of a route of the same rule with other conditions.

@@ -2,7 +2,9 @@
 
 use kontiki_api::ObjectMeta;
 use kontiki_gateway::ingress::restrictions::REFUSED_REASON;
-use kontiki_gateway::observations::{Observations, ObservedProblem, ObservedResponse};
+use kontiki_gateway::observations::{
+    CONFLICT_REASON, Observations, ObservedProblem, ObservedResponse,
+};
 
 use crate::inquiry::{Finding, Inquiry, Outcome, RouteTraffic, Symptom};
 use crate::suspects::Suspect;
@@ -99,7 +101,10 @@ fn judge(
         return Err(refusal(&problem.message));
     }
     if let Some(problem) = seen.problems.iter().find(|p| !is_ignored_annotation(p)) {
-        let remedy = "Correct what the message names in the Ingress, or in its Secret.";
+        let remedy = match &*problem.reason {
+            CONFLICT_REASON => "Delete one of the two, or give it another path or hostname.",
+            _ => "Correct what the message names in the object, or in its Secret.",
+        };
         return Err(Finding::cause(&problem.message, remedy));
     }
     notes.extend(seen.problems.first().map(|problem| problem.message.clone()));

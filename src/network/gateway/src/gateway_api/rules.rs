@@ -148,7 +148,7 @@ impl<'a> RuleTranslator<'a> {
                     created.unwrap_or_default(),
                     &self.name,
                     i,
-                    RouteOrigin::GatewayApi,
+                    RouteOrigin::GatewayApi(self.kind),
                 );
                 if let Some(MethodView::Grpc {
                     service: None,

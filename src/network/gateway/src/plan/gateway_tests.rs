@@ -349,3 +349,29 @@ fn a_grpc_service_precedes_a_method_and_an_invalid_backend_is_unavailable() {
         assert!(outcome.contains(expected), "{path}: {outcome}");
     }
 }
+
+#[test]
+fn a_route_has_a_problem_if_an_older_one_takes_its_path_on_all_ports() {
+    let listeners = json!([
+        {"name": "http", "port": 80, "protocol": "HTTP"},
+        {"name": "other", "port": 8080, "protocol": "HTTP"},
+    ]);
+    let rules = json!([{"backendRefs": backend_refs("a")}]);
+    for (parent, is_shadowed) in [
+        (json!({"name": "gw"}), true),
+        (json!({"name": "gw", "sectionName": "http"}), false),
+    ] {
+        let mut older = route("a", &["a.example"], &rules);
+        older["spec"]["parentRefs"] = json!([parent]);
+        let routes = [older, route("b", &["a.example"], &rules)].map(|r| ("HTTPRoute", r));
+        let plan = objects_with_services(class_and_gateway(&listeners).into_iter().chain(routes));
+        let plan = plan.plan();
+        let messages = |name| {
+            let problems = plan.route_problems(&(RouteKind::Http, ObjectName::new("shop", name)));
+            Vec::from_iter(problems.into_iter().map(|problem| problem.message))
+        };
+        let taken = r#"path / of host "a.example" is taken by HTTPRoute shop/a, which is older"#;
+        assert_eq!(messages("b"), Vec::from_iter(is_shadowed.then_some(taken)));
+        assert!(messages("a").is_empty());
+    }
+}

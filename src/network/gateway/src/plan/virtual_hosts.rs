@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{GatewayPlan, HostProblems};
+use crate::change::RouteId;
 use crate::config::{HostKey, SHARED_ROUTES_PORT, TlsMode, VirtualHost};
 use crate::gateway_api::state::{AttachedRoute, ListenerHost};
 use crate::ingress::{self, IngressHost, IngressRoute};
+use crate::observations::CONFLICT_REASON;
 use crate::ownership::{HostClaim, HostOwners};
 use crate::precedence::{RankedRoute, RouteOrigin, sort_by_precedence};
 use crate::problem::Problem;
@@ -164,12 +166,13 @@ impl GatewayPlan {
             host.fallbacks = found.fallbacks;
         }
         hosts.extend(shared_routes(hostname, &attached));
+        // A route that yields only one port, as to a redirect of HTTP, has no problem.
+        let mut lost_everywhere: BTreeMap<RouteId, BTreeSet<Problem>> = BTreeMap::new();
         for (port, host) in ports {
+            let present = host.routes.iter().filter_map(|r| r.precedence.route());
+            let mut lost = BTreeMap::from_iter(present.map(|id| (id, BTreeSet::new())));
             let (routes, conflicts) = sort_by_precedence(host.routes);
-            for c in conflicts
-                .into_iter()
-                .filter(|c| c.origin == RouteOrigin::Ingress)
-            {
+            for c in conflicts {
                 let why = match c.is_guarded {
                     true => "restricts it in a way that the gateway does not enforce",
                     false => "is older",
@@ -178,7 +181,17 @@ impl GatewayPlan {
                     "path {} of host {hostname:?} is taken by {}, which {why}",
                     c.path, c.shadowed_by
                 );
-                report(c.object, Problem::new("Conflict", message));
+                let problem = Problem::new(CONFLICT_REASON, message);
+                match c.origin {
+                    RouteOrigin::Ingress => report(c.object, problem),
+                    RouteOrigin::GatewayApi(kind) => {
+                        lost.entry((kind, c.object)).or_default().insert(problem);
+                    }
+                }
+            }
+            for (id, here) in lost {
+                let everywhere = lost_everywhere.entry(id).or_insert_with(|| here.clone());
+                everywhere.retain(|problem| here.contains(problem));
             }
             let hostname = hostname.to_owned();
             let host = VirtualHost {
@@ -189,10 +202,16 @@ impl GatewayPlan {
             };
             hosts.push((HostKey { port, hostname }, host));
         }
-        let refused = refused
-            .iter()
-            .map(|a| (a.id.clone(), owners.problem(&a.id.1.namespace)));
-        problems.of_routes = refused.collect();
+        for a in refused {
+            let of_route = lost_everywhere.entry(a.id.clone()).or_default();
+            of_route.insert(owners.problem(&a.id.1.namespace));
+        }
+        let of_routes = lost_everywhere
+            .into_iter()
+            .filter(|(_, all)| !all.is_empty());
+        problems.of_routes = of_routes
+            .map(|(id, all)| (id, Vec::from_iter(all)))
+            .collect();
         (hosts, problems)
     }
 }
