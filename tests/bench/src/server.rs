@@ -166,7 +166,7 @@ async fn measure_round(
     }
     let mut round = vec![("get", load.get().await?)];
     if operations == Operations::All {
-        round.extend(load.create_update_delete(requests::CLIENTS).await?);
+        round.extend(load.create_update_delete(CLIENTS).await?);
     }
     if operations != Operations::Get {
         round.push(("list of 2,000", load.list().await?));

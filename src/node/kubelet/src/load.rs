@@ -85,6 +85,11 @@ counters! {
         process_read_bytes,
         /// What they have written to files on disks; likewise.
         process_written_bytes,
+        /// Memory that was charged to it; only with cgroup v1, which loses the two above for
+        /// processes that are not waited for.
+        charged_bytes,
+        /// One page for each of its page faults; likewise.
+        faulted_bytes,
     }
     /// The counters of the machine.
     NodeCounters {
@@ -119,7 +124,13 @@ impl ContainerCounters {
         self.read_bytes.max(self.process_read_bytes)
     }
 
-    /// These and the bytes that it has written.
+    /// The same, or what has entered its page cache without being written, if that is more.
+    pub fn cache_miss_bytes(&self) -> u64 {
+        let otherwise = self.faulted_bytes + self.written_bytes.max(self.process_written_bytes);
+        (self.disk_read_bytes()).max(self.charged_bytes.saturating_sub(otherwise))
+    }
+
+    /// The bytes that it has read from disks, or written.
     pub fn disk_bytes(&self) -> u64 {
         self.disk_read_bytes() + self.written_bytes.max(self.process_written_bytes)
     }
@@ -206,6 +217,9 @@ pub struct PodLoad {
     pub containers: Vec<ContainerLoad>,
     /// The devices that they use.
     pub disks: Vec<DiskLoad>,
+    /// In how many of a few samples during the request a connection had a backlog of data to send.
+    /// It is 0 in the network of the host.
+    pub sending_percent: u64,
     /// The machine.
     pub node: Vec<Interval<NodeCounters>>,
 }

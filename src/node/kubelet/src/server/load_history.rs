@@ -45,9 +45,9 @@ const IDLE_CPU_US: u64 = 10_000;
 /// An interval with less CPU time and wait, and no I/O, is not kept.
 const NOTABLE_US: u64 = 200_000;
 const READINESS_LOSSES_MAX: usize = 16;
-/// A container with a blocked thread is sampled so often for a request.
-const BLOCKED_SAMPLES: u64 = 10;
-const BLOCKED_SAMPLE_INTERVAL: Duration = Duration::from_millis(30);
+/// A pod that is blocked or sends is sampled so often for a request.
+const SAMPLES: u64 = 10;
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(30);
 /// The rates of a pod cover at least this time, if it has run for so long.
 const RATES_MIN_MS: u64 = 5000;
 
@@ -391,6 +391,7 @@ impl LoadHistory {
         let load = PodLoad {
             containers,
             disks: disks.collect(),
+            sending_percent: 0,
             node: self.node_intervals(now),
         };
         (load, cgroups)
@@ -406,23 +407,29 @@ impl LoadHistory {
         let mut pods = self.pods.list().unwrap_or_default().into_iter();
         let pod = pods.find(|p| p.metadata.namespace == namespace && p.metadata.name == name);
         let pod = pod.ok_or_else(|| ApiError::not_found(known::pods(), name))?;
-        let history = self.clone();
+        let (history, has_own_network) = (self.clone(), !pod.spec.host_network);
         let (mut load, cgroups) =
             blocking::run(move || history.read_pod(&pod, Instant::now())).await;
         let cgroups = Arc::new(cgroups);
-        for sample in 0..BLOCKED_SAMPLES {
+        for sample in 0..SAMPLES {
             if sample > 0 {
-                tokio::time::sleep(BLOCKED_SAMPLE_INTERVAL).await;
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
             }
             let (history, cgroups) = (self.clone(), cgroups.clone());
-            let sample =
-                move || Vec::from_iter(cgroups.iter().map(|c| history.files.is_blocked(c)));
-            for (container, is_blocked) in
-                load.containers.iter_mut().zip(blocking::run(sample).await)
-            {
-                container.blocked_percent += u64::from(is_blocked) * 100 / BLOCKED_SAMPLES;
+            let sample = move || {
+                let (files, first) = (&history.files, cgroups.first());
+                let pid = first.filter(|_| has_own_network);
+                let pid = pid.and_then(|cgroup| history.cgroups.any_pid(cgroup));
+                let blocked = Vec::from_iter(cgroups.iter().map(|c| files.is_blocked(c)));
+                (blocked, pid.is_some_and(|pid| files.is_sending(pid)))
+            };
+            let (blocked, is_sending) = blocking::run(sample).await;
+            for (container, is_blocked) in load.containers.iter_mut().zip(blocked) {
+                container.blocked_percent += u64::from(is_blocked) * 100 / SAMPLES;
             }
-            if load.containers.iter().all(|c| c.blocked_percent == 0) {
+            load.sending_percent += u64::from(is_sending) * 100 / SAMPLES;
+            let is_blocked = load.containers.iter().any(|c| c.blocked_percent > 0);
+            if !is_blocked && load.sending_percent == 0 {
                 break;
             }
         }

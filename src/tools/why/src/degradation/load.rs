@@ -6,6 +6,7 @@ mod cpu;
 mod disk;
 mod memory;
 pub(crate) mod neighbours;
+mod network;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -169,6 +170,7 @@ pub(crate) fn judge(pod: &Pod, pod_load: &PodLoad) -> Vec<Judgement> {
             memory::uncached_reads,
             disk::blocked,
             cpu::slow_start,
+            network::backlog,
             cpu::unmeasured_contention,
         ];
         for judgement in rules.into_iter().filter_map(|rule| rule(&measured)) {

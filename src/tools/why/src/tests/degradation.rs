@@ -328,7 +328,8 @@ async fn reads_from_disks_at_the_memory_limit_are_a_cause_after_it_was_lowered()
     let shop = Shop::new(json!({}));
     let read_with = |memory_mib: u64| {
         let counters = ContainerCounters {
-            process_read_bytes: 900 << 20,
+            charged_bytes: 1000 << 20,
+            faulted_bytes: 100 << 20,
             ..ContainerCounters::default()
         };
         let mut load = load(&[counters], 9);

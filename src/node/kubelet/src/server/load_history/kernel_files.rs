@@ -125,6 +125,25 @@ impl KernelFiles {
             .any(|stat| stat.rsplit_once(") ").is_some_and(|s| s.1.starts_with('D')))
     }
 
+    /// Whether a TCP connection in the network of a process has much data that waits for the
+    /// network. With a peer that does not read, another timer runs (proc_net_tcp.rst).
+    pub(super) fn is_sending(&self, pid: u32) -> bool {
+        const RETRANSMIT_TIMER: &str = "01:";
+        // Less is in flight at any time in a pod with many requests.
+        const QUEUE_BYTES_MIN: u64 = 32 << 10;
+        let is_waiting = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+            [_, _, _, _, queues, timer, ..] if timer.starts_with(RETRANSMIT_TIMER) => {
+                let sent = queues.split(':').next().unwrap_or_default();
+                u64::from_str_radix(sent, 16).is_ok_and(|bytes| bytes >= QUEUE_BYTES_MIN)
+            }
+            _ => false,
+        };
+        let tables = ["net/tcp", "net/tcp6"].map(|f| self.proc.join(pid.to_string()).join(f));
+        tables
+            .iter()
+            .any(|table| read(table).lines().any(is_waiting))
+    }
+
     pub(super) fn container_counters(
         &self,
         cgroup: &str,
@@ -171,6 +190,11 @@ impl KernelFiles {
             written_bytes: devices().map(|d| d.written_bytes).sum(),
             process_read_bytes,
             process_written_bytes,
+            charged_bytes: proc_field(&stat, "pgpgin ") * PAGE_BYTES_MIN,
+            faulted_bytes: match self.is_cgroup_v2 {
+                true => 0,
+                false => proc_field(&stat, "pgfault ") * PAGE_BYTES_MIN,
+            },
         }
     }
 

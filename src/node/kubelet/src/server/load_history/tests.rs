@@ -252,5 +252,12 @@ async fn a_pod_has_the_disks_of_its_volumes_and_their_limits() {
             (3, if is_v2 { 0 } else { 3000 })
         );
         assert!(machine.history.of_pod("other", "p").await.is_err());
+        // A backlog, a small response, and a peer that does not read.
+        for (bytes, timer, percent) in [(65_536, 1, 100), (900, 1, 0), (65_536, 4, 0)] {
+            let line = format!("0: 0:50 0:D431 01 {bytes:08X}:00000000 0{timer}:00000014 0 0");
+            machine.write("proc/7/net/tcp", &line);
+            let load = machine.history.of_pod("n", "p").await.expect("a load");
+            assert_eq!(load.sending_percent, percent, "{line}");
+        }
     }
 }

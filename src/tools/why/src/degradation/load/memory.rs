@@ -116,17 +116,17 @@ pub(super) fn thrashing(measured: &Measured<'_>) -> Option<Judgement> {
 pub(super) fn uncached_reads(measured: &Measured<'_>) -> Option<Judgement> {
     let limit = reached_limit(measured)?;
     let episode = episode(&measured.intervals, SHORTAGE_RECENT_MS, |c, duration_ms| {
-        let reads = c.per_second(duration_ms).disk_read_bytes() >= REFAULT_BYTES_PER_SECOND_MIN;
+        let reads = c.per_second(duration_ms).cache_miss_bytes() >= REFAULT_BYTES_PER_SECOND_MIN;
         Sign::of(reads, c.cpu_us >= WORK_US_MIN)
     })?;
-    if episode.counters.disk_read_bytes() < REFAULT_BYTES_MIN.max(2 * limit) {
+    if episode.counters.cache_miss_bytes() < REFAULT_BYTES_MIN.max(2 * limit) {
         return None;
     }
     let message = format!(
         "{} is at its memory limit of {}, and reads {} a second from disks that do not stay in its cache",
         measured.subject(),
         text::bytes(limit),
-        text::bytes((episode.counters.per_second(episode.duration_ms)).disk_read_bytes())
+        text::bytes((episode.counters.per_second(episode.duration_ms)).cache_miss_bytes())
     );
     let remedy = "If it reads the same files again and again, raise its memory limit and request.";
     let finding = Finding::unknown(message).with_remedy(remedy);

@@ -49,6 +49,7 @@ pub(crate) fn load(counters: &[ContainerCounters], busy_percent: u64) -> PodLoad
     PodLoad {
         containers: vec![container],
         disks: Vec::new(),
+        sending_percent: 0,
         node: intervals(&[NodeCounters {
             capacity_us: 60_000_000,
             busy_us: 600_000 * busy_percent,
@@ -323,4 +324,13 @@ fn a_node_is_overloaded_if_a_pod_waits() {
     );
     node.pods.remove(0);
     assert!(neighbours::judge_node("n", &node).is_none());
+}
+
+#[test]
+fn data_that_mostly_waits_for_the_network_is_a_guess() {
+    let mut load = load(&[], 9);
+    load.sending_percent = 30;
+    expect(&load, "", "");
+    load.sending_percent = 90;
+    expect(&load, "Guess", "waits for the network");
 }
