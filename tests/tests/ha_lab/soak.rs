@@ -14,7 +14,9 @@ use jiff::Timestamp;
 use kontiki_json::json;
 use kontiki_tests::lab::{READY_DEADLINE, TestLab};
 use kontiki_tests::lifecycle::Administrator;
-use kontiki_tests::scenarios::volumes::{Volume, apply, import_image, operate, with_state};
+use kontiki_tests::scenarios::volumes::{
+    Volume, apply, import_image, operate, volumes_root, with_state,
+};
 use kontiki_tests::wait;
 use kontiki_vm::print_line;
 use xtask::process::Run;
@@ -75,6 +77,32 @@ fn back_up_and_move(lab: &TestLab) -> Result<()> {
     Ok(())
 }
 
+/// A worker keeps deleted and moved volumes for a day. Their names have the time, which this puts
+/// back by a day, so that the worker removes them.
+fn age_deleted_volumes(lab: &TestLab) -> Result<()> {
+    const DAY_SECONDS: i64 = 24 * 3600;
+    let day_ago = Timestamp::now().as_second() - DAY_SECONDS;
+    for worker in WORKERS {
+        let volumes = volumes_root(lab, worker)?;
+        for dir in [volumes.with_extension("used"), volumes] {
+            for entry in std::fs::read_dir(&dir).into_iter().flatten() {
+                let name = entry?.file_name().display().to_string();
+                let parts = name
+                    .strip_prefix("deleted-")
+                    .and_then(|n| n.split_once('-'));
+                if let Some((time, volume)) = parts
+                    && let time = time.parse::<i64>()?
+                    && time > day_ago
+                {
+                    let aged = dir.join(format!("deleted-{}-{volume}", time - DAY_SECONDS));
+                    std::fs::rename(dir.join(&name), aged)?;
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Returns the command of the lab that has injected it.
 fn inject_fault(lab: &TestLab, round: usize) -> Result<String> {
     let leader = lab.leader()?;
@@ -114,6 +142,7 @@ fn run(lab: &TestLab, time: Duration) -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < time {
         let (round, end) = (samples.len(), Instant::now() + ROUND_TIME);
+        age_deleted_volumes(lab)?;
         churn::run(lab, &machine, round).with_context(|| format!("the churn of round {round}"))?;
         back_up_and_move(lab).with_context(|| format!("the volume in round {round}"))?;
         let fault = inject_fault(lab, round)?;
