@@ -62,22 +62,25 @@ impl fmt::Display for Sample {
     }
 }
 
-/// A table of the highest figures in each third of the run, and what has grown from the second
-/// third to the last, or has restarted although it is not among `restarted`.
+/// A table of the medians of each third of the run, and what has grown from the second third to
+/// the last, or has restarted although it is not among `restarted`. Peaks follow the host's load.
 pub(super) fn judge(samples: &[Sample], restarted: &[&str]) -> Result<(String, Vec<String>)> {
     let third = samples.len() / 3;
     ensure!(third > 0, "the run has fewer than three rounds");
     let (earlier, last) = samples.split_at(samples.len() - third);
     let (first, second) = earlier.split_at(earlier.len() - third);
-    let (mut table, mut faults) = (String::from("the peaks of each third:\n"), Vec::new());
+    let (mut table, mut faults) = (String::from("the medians of each third:\n"), Vec::new());
     for (node, usage) in &samples[0].0 {
         if !restarted.contains(&&**node) && samples.iter().any(|s| s.0[node].pid != usage.pid) {
             faults.push(format!("{node} has restarted"));
         }
         for (index, (name, noise)) in FIGURES.into_iter().enumerate() {
             let figure = |sample: &Sample| sample.0[node].figures[index];
-            let peaks = [first, second, last].map(|part| part.iter().map(figure).max());
-            let [first, second, last] = peaks.map(Option::unwrap_or_default);
+            let [first, second, last] = [first, second, last].map(|part| {
+                let mut all = Vec::from_iter(part.iter().map(figure));
+                all.sort_unstable();
+                all[all.len() / 2]
+            });
             writeln!(table, "  {node}: {first}, {second}, {last} {name}")?;
             if last > second + second / 10 + noise {
                 faults.push(format!("{node} has grown from {second} to {last} {name}"));
